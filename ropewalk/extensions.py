@@ -1,7 +1,7 @@
 """The import of compiled modules: a C extension runs in place of the source that it was built from.
 
-    core/sstable.py             the source, which also runs as it is
-    core/sstable.pxd            its C types
+    core/lsm/sstable.py             the source, which also runs as it is
+    core/lsm/sstable.pxd            its C types
     _compiled/PLATFORM/         the extensions, and a manifest with the digest of each source (tools/compile.py)
 
 Python doesn't look in that folder, so an extension runs only after the check here. Extensions use each other's C

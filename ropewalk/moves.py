@@ -29,6 +29,9 @@ _FOLDERS: Final = {
     "cli.launch": """coordination_up edge_nodes foreground launcher local_cluster local_sites namespaces node_flags
         nodes processes reloader route serve supervisor up work workers""",
     "cli.proving": "chaos prove prove_coverage prove_workloads",
+    "core.keyed_state": """effect_encoder key_scan renamed_fields state timer_queue tombstones undo_log unknown_fields
+        value_store""",
+    "core.lsm": "empty_ranges kernel memtable ordered_store read_cache sorted_run sstable store_machine store_reader",
 }
 """For each folder, the entries that 0.8.0 had in the package above it."""
 

@@ -17,8 +17,8 @@ from msgspec.structs import replace
 
 from ropewalk.access.limits import KEYS_MAX
 from ropewalk.core.keyed import Applied, Entry
+from ropewalk.core.keyed_state.state import keys_after
 from ropewalk.core.refusals import Refused
-from ropewalk.core.state import keys_after
 
 KEY: Final = "key:"
 """The prefix of the name of an API key's holder."""

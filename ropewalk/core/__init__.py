@@ -16,8 +16,9 @@ if TYPE_CHECKING:
     from ropewalk.core.derived_feed import DerivedEvents, DeriveEvents
     from ropewalk.core.effects import LATER, At, Effect, Publish, Replied, Respond, Send
     from ropewalk.core.event_feed import NumberedEvent
-    from ropewalk.core.key_scan import Ordered
     from ropewalk.core.keyed import Applied, Entry
+    from ropewalk.core.keyed_state.key_scan import Ordered
+    from ropewalk.core.keyed_state.state import InMemory, items_with_prefix, keys_after, pinned
     from ropewalk.core.limits import (
         BATCH_BYTES_MAX,
         COMMAND_BYTES_MAX,
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
         PARTITIONS_MAX,
         SESSION_REQUESTS,
     )
+    from ropewalk.core.lsm.ordered_store import OrderedStore, StoreSizes
     from ropewalk.core.machine import (
         NO_ID,
         Batch,
@@ -43,7 +45,6 @@ if TYPE_CHECKING:
         Saved,
     )
     from ropewalk.core.mailbox import Retention
-    from ropewalk.core.ordered_store import OrderedStore, StoreSizes
     from ropewalk.core.pagination import (
         FIRST_PAGE,
         ROWS_DEFAULT,
@@ -58,7 +59,6 @@ if TYPE_CHECKING:
     )
     from ropewalk.core.partitioning import PartitionId, log_name, partition_of
     from ropewalk.core.refusals import Refused
-    from ropewalk.core.state import InMemory, items_with_prefix, keys_after, pinned
     from ropewalk.core.text_files import encoding_of, repaired_line, to_utf_8
     from ropewalk.core.timestamps import EPOCH, utc
     from ropewalk.core.vector_clock import VectorClock

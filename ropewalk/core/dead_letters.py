@@ -24,9 +24,9 @@ import msgspec
 from ropewalk.core.chain import Position
 from ropewalk.core.chunked_encoder import array_head
 from ropewalk.core.codec import checksum
+from ropewalk.core.lsm.ordered_store import OrderedStore
+from ropewalk.core.lsm.sstable import Rows
 from ropewalk.core.machine import Failure, Received, Saved, Step
-from ropewalk.core.ordered_store import OrderedStore
-from ropewalk.core.sstable import Rows
 
 SETTLE_BY_HAND: Final = "Settle it by hand, then remove this dead letter with a retry by its number."
 """The sentence in the error of a dead letter that can never apply. A retry of all leaves those."""

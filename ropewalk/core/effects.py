@@ -54,7 +54,7 @@ class Publish(msgspec.Struct, frozen=True, gc=False):
 
 
 class Tombstone(msgspec.Struct, frozen=True, gc=False):
-    """An effect that keeps `value` on disk for as long as request ids, less `age_ns`: see `core.tombstones`."""
+    """An effect that keeps `value` on disk for as long as request ids, less `age_ns` (`keyed_state.tombstones`)."""
 
     key: str
     value: object

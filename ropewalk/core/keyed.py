@@ -32,10 +32,18 @@ import msgspec
 from ropewalk.core.callers import Caller
 from ropewalk.core.chain import Position
 from ropewalk.core.codec import checksum_in_steps, encode_value
-from ropewalk.core.effect_encoder import EffectEncoder, EncodedEffect, EncodedTombstone
 from ropewalk.core.effects import Effect, Replied
-from ropewalk.core.key_scan import page_of
+from ropewalk.core.keyed_state.effect_encoder import EffectEncoder, EncodedEffect, EncodedTombstone
+from ropewalk.core.keyed_state.key_scan import page_of
+from ropewalk.core.keyed_state.renamed_fields import Renamed, renamed_in
+from ropewalk.core.keyed_state.state import (
+    LockTrackingState,
+)
+from ropewalk.core.keyed_state.timer_queue import Timer, TimerQueue
+from ropewalk.core.keyed_state.tombstones import TombstoneStore
+from ropewalk.core.keyed_state.value_store import ValueType, open_values
 from ropewalk.core.limits import TIMERS_FIRED_MAX
+from ropewalk.core.lsm.ordered_store import OrderedStore
 from ropewalk.core.machine import (
     MUTATIONS_UNDONE,
     VALUES_CHECKED,
@@ -50,17 +58,9 @@ from ropewalk.core.machine import (
     Shape,
     Step,
 )
-from ropewalk.core.ordered_store import OrderedStore
 from ropewalk.core.partitioning import PartitionId
-from ropewalk.core.renamed_fields import Renamed, renamed_in
 from ropewalk.core.round_trip import ANYTHING, FLAT_BYTES, LEVELS_LEFT, UNREADABLE, UNWRITABLE
 from ropewalk.core.schema_fingerprint import fields_of, fingerprint, module_of
-from ropewalk.core.state import (
-    LockTrackingState,
-)
-from ropewalk.core.timer_queue import Timer, TimerQueue
-from ropewalk.core.tombstones import TombstoneStore
-from ropewalk.core.value_store import ValueType, open_values
 from ropewalk.errors import (
     Bug,
     Damaged,
@@ -168,8 +168,8 @@ class KeyedMachine(Generic[V, C, Q]):
 
     `exact` declares that `apply` writes values exactly as they would be decoded, with the same types and map order:
     plain strings, for example, not enum members. The machine then stores them without decoding them again, and
-    `check` raises Bug if one differs. `group` returns a value's group, so that `core.state.keys_in` need not scan all
-    values. `rewound` moves a value's deadlines back by the given nanoseconds: see `rewind`.
+    `check` raises Bug if one differs. `group` returns a value's group, so that `core.keyed_state.state.keys_in` need
+    not scan all values. `rewound` moves a value's deadlines back by the given nanoseconds: see `rewind`.
 
     `stores` opens an ordered store by name. Values, timers and tombstones are then written to stores, so that a
     snapshot writes only what changed. With `on_disk` the values are only there, and not also in a dict.
@@ -381,7 +381,7 @@ class KeyedMachine(Generic[V, C, Q]):
             raise RuntimeError(f"{type(decoded).__name__} raised {described(error)}") from error
 
     def keys(self, *, after: str | None, limit: int) -> Iterator[Sequence[str]]:
-        """List the keys of the state in steps: see `ropewalk.core.key_scan`."""
+        """List the keys of the state in steps: see `ropewalk.core.keyed_state.key_scan`."""
         return page_of(self._value_store.listed, after=after, limit=limit)
 
     @property

@@ -408,7 +408,7 @@ class IncrementalSnapshot(Protocol):
 
 @runtime_checkable
 class Streaming(Protocol):
-    """A machine whose state is in ordered stores (`core.ordered_store`), and may be too large to read at once."""
+    """A machine whose state is in ordered stores (`core.lsm.ordered_store`), and may be too large to read at once."""
 
     @property
     def is_worth_saving(self) -> bool:

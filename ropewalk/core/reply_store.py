@@ -23,9 +23,9 @@ import msgspec
 from ropewalk.core.chunked_encoder import elements
 from ropewalk.core.codec import checksum, encode_value
 from ropewalk.core.deduplication import Reply
+from ropewalk.core.lsm.ordered_store import OrderedStore
 from ropewalk.core.machine import NO_ID, Failure, Request, Saved
 from ropewalk.core.mailbox import Retention
-from ropewalk.core.ordered_store import OrderedStore
 
 _BUCKETS: Final = 256
 

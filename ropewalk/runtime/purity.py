@@ -28,9 +28,9 @@ import msgspec
 
 from ropewalk.core.codec import encode_value
 from ropewalk.core.keyed import Applied, Entry, KeyedMachine
+from ropewalk.core.keyed_state.state import InMemory
 from ropewalk.core.round_trip import UNWRITABLE
 from ropewalk.core.schema_fingerprint import is_immutable
-from ropewalk.core.state import InMemory
 from ropewalk.errors import described
 from ropewalk.runtime.shifted_clocks import SHIFT_S, shifted_clocks
 from ropewalk.storage import descriptors

@@ -25,10 +25,10 @@ import msgspec
 
 from ropewalk.core.chain import Position
 from ropewalk.core.limits import PARTITIONS_MAX
+from ropewalk.core.lsm.sstable import file_number
 from ropewalk.core.machine import Divisible, Growing, Interlocked, Machine
 from ropewalk.core.partition import Partition
 from ropewalk.core.partitioning import PartitionId
-from ropewalk.core.sstable import file_number
 from ropewalk.errors import Damaged, Rejected, invariant
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.partition.recovery import kept_partitions, load_snapshot, open_own_stores, recover

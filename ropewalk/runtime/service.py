@@ -170,7 +170,8 @@ class Service(msgspec.Struct, frozen=True):
         - `shown` applies the log for readers if the program lacks a part that `apply` needs.
         - `vet` raises Rejected for a caller's invalid command, before it is written.
         - `exact` promises that the values `apply` writes equal their decoded form, which saves decoding them.
-        - `group` returns a value's group, so that `ropewalk.core.state.keys_in` can find a group without a full scan.
+        - `group` returns a value's group, so that `ropewalk.core.keyed_state.state.keys_in` can find a group without
+          a full scan.
         - `rewound(value, by_ns)` moves a value's deadlines earlier, for `ropewalk rewind`. It is replayed like
           `apply`.
         - `needs` sets permissions under access control: `{Reset: "operate"}`, or one for all generated routes.

@@ -11,7 +11,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
-from ropewalk.core.read_cache import ReadCache
+from ropewalk.core.lsm.read_cache import ReadCache
 from ropewalk.errors import Rejected
 from ropewalk.host.memory_limit import memory_bytes_max
 from ropewalk.observability.metrics import REGISTRY

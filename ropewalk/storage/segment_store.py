@@ -20,8 +20,8 @@ from typing import Final, Protocol, cast
 import msgspec
 
 from ropewalk.core.codec import Checksum
-from ropewalk.core.ordered_store import OrderedStore, StoreSizes
-from ropewalk.core.sstable import Files
+from ropewalk.core.lsm.ordered_store import OrderedStore, StoreSizes
+from ropewalk.core.lsm.sstable import Files
 from ropewalk.errors import Damaged
 from ropewalk.storage.cache_budget import process_cache
 from ropewalk.storage.checksums import PIECE_BYTES, SUM_BYTES, sums_of

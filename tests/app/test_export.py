@@ -16,7 +16,7 @@ from ropewalk.app.database.store.schema import COUNTS, Schema, prefix_of
 from ropewalk.app.state_machine.deploys import migrations
 from ropewalk.app.state_machine.machine import AppMachine
 from ropewalk.cli.main import main
-from ropewalk.core.ordered_store import OrderedStore
+from ropewalk.core.lsm.ordered_store import OrderedStore
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import Rejected
 from tests import patient_httpx as httpx

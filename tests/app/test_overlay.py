@@ -3,7 +3,7 @@
 from random import Random
 
 from ropewalk.app.database.store.overlay import CommandOverlay, Overlay
-from ropewalk.core.ordered_store import OrderedStore
+from ropewalk.core.lsm.ordered_store import OrderedStore
 
 
 def test_lookups_and_pages_agree_with_a_dict():

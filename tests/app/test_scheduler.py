@@ -15,7 +15,7 @@ from ropewalk.app.database.transactions.queue import RETRY_NS, Enqueued, due_ns_
 from ropewalk.app.state_machine.execution import scheduler
 from ropewalk.app.state_machine.execution.scheduler import QueueScheduler
 from ropewalk.app.state_machine.spanning_locks.leases import WaitingCommand
-from ropewalk.core.ordered_store import OrderedStore
+from ropewalk.core.lsm.ordered_store import OrderedStore
 
 NOW = 1_000
 

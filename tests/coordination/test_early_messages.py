@@ -11,8 +11,8 @@ from ropewalk.coordination.workflows import messages as m
 from ropewalk.coordination.workflows.limits import ANSWER_KEPT_S, EARLY_MAX
 from ropewalk.coordination.workflows.state import What
 from ropewalk.core.codec import decode_value, encode_value
+from ropewalk.core.lsm.ordered_store import OrderedStore
 from ropewalk.core.machine import Batch, Received
-from ropewalk.core.ordered_store import OrderedStore
 from tests.coordination.jobs.test_splits import SETTINGS, Partitions
 from tests.coordination.workflows.test_dispatch import Runs, S
 

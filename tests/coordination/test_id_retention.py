@@ -13,10 +13,10 @@ from ropewalk.coordination.sagas.service import with_sagas
 from ropewalk.coordination.sagas.state import State
 from ropewalk.coordination.transactions.client import transact, transaction, transactions
 from ropewalk.coordination.transactions.messages import Ask
-from ropewalk.core import ordered_store
 from ropewalk.core.codec import encode_value
+from ropewalk.core.lsm import ordered_store
+from ropewalk.core.lsm.ordered_store import StoreSizes
 from ropewalk.core.machine import Batch, Received
-from ropewalk.core.ordered_store import StoreSizes
 from ropewalk.errors import Rejected
 from ropewalk.runtime.backup import open_backup
 from ropewalk.runtime.node import open_node

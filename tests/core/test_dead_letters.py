@@ -8,8 +8,8 @@ import pytest
 
 from ropewalk.core.chain import Position
 from ropewalk.core.dead_letters import DeadLetter, DeadLetterQueue, Labels
+from ropewalk.core.lsm.ordered_store import StoreSizes
 from ropewalk.core.machine import Received
-from ropewalk.core.ordered_store import StoreSizes
 from ropewalk.storage.memory import MemorySegmentStore
 from ropewalk.storage.segment_store import open_store
 

@@ -7,7 +7,7 @@ import runpy
 import msgspec
 import pytest
 
-from ropewalk.core import kernel
+from ropewalk.core.lsm import kernel
 
 SOURCE = runpy.run_path(kernel.__file__)
 SEEDS = pytest.mark.parametrize("seed", range(8))

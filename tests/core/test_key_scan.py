@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ropewalk.compat.scratch_table import SqliteTable
-from ropewalk.core.key_scan import page_of
+from ropewalk.core.keyed_state.key_scan import page_of
 
 
 def page(state: Mapping[str, object], *, after: str | None, limit: int) -> list[str]:

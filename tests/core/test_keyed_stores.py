@@ -6,9 +6,9 @@ import pytest
 from ropewalk import Applied
 from ropewalk.core import Batch, Saved, encode_value
 from ropewalk.core.keyed import KeyedMachine
+from ropewalk.core.lsm.ordered_store import OrderedStore
+from ropewalk.core.lsm.sstable import DamagedFile
 from ropewalk.core.machine import NO_ID, Request
-from ropewalk.core.ordered_store import OrderedStore
-from ropewalk.core.sstable import DamagedFile
 from ropewalk.errors import Damaged
 from tests.core.test_ordered_store import TINY, Disk
 

@@ -5,8 +5,8 @@ import random
 
 import pytest
 
-from ropewalk.core.ordered_store import OrderedStore, StoreSizes
-from ropewalk.core.sstable import DamagedFile
+from ropewalk.core.lsm.ordered_store import OrderedStore, StoreSizes
+from ropewalk.core.lsm.sstable import DamagedFile
 from ropewalk.errors import Damaged, NotAccepted
 
 TINY = StoreSizes(

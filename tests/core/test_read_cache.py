@@ -7,8 +7,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from ropewalk.core.ordered_store import OrderedStore, StoreSizes
-from ropewalk.core.read_cache import CacheTable, ReadCache
+from ropewalk.core.lsm.ordered_store import OrderedStore, StoreSizes
+from ropewalk.core.lsm.read_cache import CacheTable, ReadCache
 from tests.core.test_ordered_store import Disk
 
 KEYS = [b"%06d" % number for number in range(6_000)]

@@ -1,8 +1,8 @@
 """A request id takes effect once for as long as the retention says, at any rate."""
 
+from ropewalk.core.lsm.ordered_store import OrderedStore
 from ropewalk.core.machine import NO_ID, Failure, Request, Step
 from ropewalk.core.mailbox import Retention
-from ropewalk.core.ordered_store import OrderedStore
 from ropewalk.core.reply_store import ReplyStore
 from tests.core.test_ordered_store import TINY, Disk
 

@@ -5,8 +5,7 @@ from random import Random
 
 import msgspec
 
-from ropewalk.core.ordered_store import OrderedStore
-from ropewalk.core.state import (
+from ropewalk.core.keyed_state.state import (
     CachedTable,
     InGroups,
     InMemory,
@@ -17,6 +16,7 @@ from ropewalk.core.state import (
     keys_in,
     pinned,
 )
+from ropewalk.core.lsm.ordered_store import OrderedStore
 
 
 def test_keys_are_listed_in_order_after_any_changes():

@@ -5,8 +5,8 @@ import random
 import pytest
 
 from ropewalk.core.codec import encode_value
-from ropewalk.core.ordered_store import OrderedStore
-from ropewalk.core.timer_queue import TimerQueue
+from ropewalk.core.keyed_state.timer_queue import TimerQueue
+from ropewalk.core.lsm.ordered_store import OrderedStore
 from tests.core.test_ordered_store import TINY, Disk
 
 

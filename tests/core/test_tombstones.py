@@ -1,7 +1,7 @@
 """Tombstones expire by the log's time, and are the same wherever they are stored."""
 
-from ropewalk.core.ordered_store import OrderedStore
-from ropewalk.core.tombstones import TombstoneStore
+from ropewalk.core.keyed_state.tombstones import TombstoneStore
+from ropewalk.core.lsm.ordered_store import OrderedStore
 from tests.core.test_ordered_store import TINY, Disk
 
 

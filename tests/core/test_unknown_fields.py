@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ropewalk.core.unknown_fields import has_unknown, keep_unknown
+from ropewalk.core.keyed_state.unknown_fields import has_unknown, keep_unknown
 
 NEW = {"name": "ada", "tags": ["x"], "title": "Dr"}
 """A person as a newer program stores it; the older one does not know `title`."""

@@ -14,8 +14,8 @@ import pytest
 from ropewalk import Applied, At, Entry, Service, open_engine, open_node
 from ropewalk.core.chain import Position
 from ropewalk.core.codec import encode_value
+from ropewalk.core.keyed_state.state import StoredTable
 from ropewalk.core.machine import Batch, Outcome, Request
-from ropewalk.core.state import StoredTable
 from ropewalk.errors import Failed, NotAccepted, OutcomeUnknown
 from ropewalk.http.application import Edge
 from ropewalk.http.dead_letter_routes import Retried, RetryAside, retry_aside
@@ -340,7 +340,7 @@ def test_a_partition_that_stopped_for_a_full_disk_is_led_again_when_there_is_roo
             assert health_of(node).serves
             assert (await node.call(Add("a", 8))).value == 11
 
-    monkeypatch.setattr("ropewalk.core.value_store.StoredTable", FullTable)
+    monkeypatch.setattr("ropewalk.core.keyed_state.value_store.StoredTable", FullTable)
     run_virtual(main())
 
 
@@ -372,7 +372,7 @@ def test_a_partition_is_not_led_again_while_a_snapshot_of_it_is_being_written(
             await until(lambda: health_of(node).serves, every_s=0)
             assert (await node.call(Add("a", 8))).value == 12
 
-    monkeypatch.setattr("ropewalk.core.value_store.StoredTable", FullTable)
+    monkeypatch.setattr("ropewalk.core.keyed_state.value_store.StoredTable", FullTable)
     asyncio.run(main())
 
 

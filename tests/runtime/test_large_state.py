@@ -7,8 +7,8 @@ import msgspec
 import pytest
 
 from ropewalk import Applied, At, Service, open_node
-from ropewalk.core import ordered_store
-from ropewalk.core.ordered_store import StoreSizes
+from ropewalk.core.lsm import ordered_store
+from ropewalk.core.lsm.ordered_store import StoreSizes
 from ropewalk.errors import Damaged, RopewalkError
 from ropewalk.runtime.audit import audit
 from ropewalk.runtime.backup import open_backup

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from ropewalk import Applied, Service, open_engine, open_node
-from ropewalk.core.renamed_fields import Renamed, renamed_in
+from ropewalk.core.keyed_state.renamed_fields import Renamed, renamed_in
 from tests.runtime.tally import Count
 
 

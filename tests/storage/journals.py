@@ -7,7 +7,7 @@ import msgspec
 
 from ropewalk import Applied, Entry, Service
 from ropewalk.core.keyed import KeyedMachine
-from ropewalk.core.ordered_store import StoreSizes
+from ropewalk.core.lsm.ordered_store import StoreSizes
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.runtime.node import Node
 from ropewalk.runtime.partition.calls import Bounds

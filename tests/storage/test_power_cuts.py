@@ -18,7 +18,7 @@ from pathlib import Path
 import pytest
 
 from ropewalk import open_node
-from ropewalk.core.sstable import file_number
+from ropewalk.core.lsm.sstable import file_number
 from ropewalk.errors import Damaged, NotAccepted, OutcomeUnknown
 from ropewalk.runtime.node import Node
 from ropewalk.storage import files, sqlite

@@ -17,7 +17,7 @@ from typing import Any, Final
 from sphinx.application import Sphinx
 from sphinx.pycode import ModuleAnalyzer
 
-from ropewalk.core.store_reader import StoreReader
+from ropewalk.core.lsm.store_reader import StoreReader
 from ropewalk.exports import export_sources
 from tools.reference.public_api import PUBLIC_MODULES, public_packages
 

@@ -74,8 +74,8 @@ from ropewalk.app.state_machine.splits.shares import Locality
 from ropewalk.app.state_machine.state import AppState
 from ropewalk.core.attention import Finding, ReportingMachine
 from ropewalk.core.chain import Position
+from ropewalk.core.lsm.ordered_store import OrderedStore
 from ropewalk.core.machine import Batch
-from ropewalk.core.ordered_store import OrderedStore
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.core.pausable import Pausable
 from ropewalk.errors import Failed, Rejected

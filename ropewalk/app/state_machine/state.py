@@ -40,12 +40,12 @@ from ropewalk.core.codec import encode_value
 from ropewalk.core.dead_letters import DeadLetterQueue
 from ropewalk.core.event_feed import Feed
 from ropewalk.core.limits import IN_FLIGHT_RECORDS_MAX
+from ropewalk.core.lsm.ordered_store import OrderedStore
+from ropewalk.core.lsm.store_machine import StoreMachine
 from ropewalk.core.machine import Batch, Causes, Failure, Message, Outcome, Received, Saved, Step
 from ropewalk.core.mailbox import Mailbox
-from ropewalk.core.ordered_store import OrderedStore
 from ropewalk.core.partitioning import PartitionId, place_in
 from ropewalk.core.reply_store import ReplyStore
-from ropewalk.core.store_machine import StoreMachine
 from ropewalk.errors import Damaged, Rejected
 
 

@@ -9,7 +9,7 @@ Checked by: tests/coordination/jobs/test_machine.py
 
 import msgspec
 
-from ropewalk.core.ordered_store import OrderedStore
+from ropewalk.core.lsm.ordered_store import OrderedStore
 from ropewalk.errors import invariant
 
 

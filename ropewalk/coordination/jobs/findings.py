@@ -13,7 +13,7 @@ from ropewalk.coordination.jobs.owners import hidden_queues
 from ropewalk.coordination.jobs.state import RETRYING, Catalog, job_numbered
 from ropewalk.coordination.jobs.views import worker_counts
 from ropewalk.core.attention import STALLED_S, Finding
-from ropewalk.core.ordered_store import OrderedStore
+from ropewalk.core.lsm.ordered_store import OrderedStore
 
 _BUSY_S: Final = 600
 """How long busy workers may start no job of a queue whose limits would allow one."""

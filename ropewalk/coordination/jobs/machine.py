@@ -43,11 +43,11 @@ from ropewalk.coordination.jobs.state import (
 )
 from ropewalk.coordination.jobs.transitions import Held, Transitions, timer_ns
 from ropewalk.core.attention import Finding, ReportingMachine
+from ropewalk.core.lsm.ordered_store import OrderedStore
+from ropewalk.core.lsm.store_machine import StoreMachine
 from ropewalk.core.machine import Batch, Causes, Failure, Outcome, Saved, Step
-from ropewalk.core.ordered_store import OrderedStore
 from ropewalk.core.partitioning import PartitionId, Topology
 from ropewalk.core.refusals import Refused
-from ropewalk.core.store_machine import StoreMachine
 from ropewalk.errors import Rejected, invariant
 
 _COMMANDS: Final[msgspec.msgpack.Decoder[Command]] = msgspec.msgpack.Decoder(Command)

@@ -27,7 +27,7 @@ from ropewalk.coordination.jobs.schedules import Schedule, next_due_ns, plan
 from ropewalk.coordination.jobs.standing_polls import STANDING_POLL
 from ropewalk.coordination.jobs.worker import JobKind, definition_of, running_jobs
 from ropewalk.core.codec import checksum, encode_message
-from ropewalk.core.ordered_store import StoreSizes
+from ropewalk.core.lsm.ordered_store import StoreSizes
 from ropewalk.errors import NotAccepted, Rejected, RopewalkError
 from ropewalk.host.linger import Linger
 from ropewalk.host.tasks import background_tasks, open_tasks

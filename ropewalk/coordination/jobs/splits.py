@@ -25,8 +25,8 @@ from ropewalk.coordination.jobs.owners import TASK_QUEUES
 from ropewalk.coordination.jobs.releases import Releases
 from ropewalk.coordination.jobs.state import JOB_ROWS, LANE_ROWS, Catalog, Lease, Queue, Worker
 from ropewalk.coordination.jobs.transitions import Held, Transitions, timer_subject
+from ropewalk.core.lsm.ordered_store import OrderedStore
 from ropewalk.core.machine import Event, Message
-from ropewalk.core.ordered_store import OrderedStore
 from ropewalk.core.partitioning import PartitionId, log_name
 from ropewalk.core.refusals import Refused
 

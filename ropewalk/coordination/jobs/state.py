@@ -22,7 +22,7 @@ from ropewalk.coordination.jobs.fifo import Fifo
 from ropewalk.coordination.jobs.messages import Attempt, JobState, QueueSettings, ScheduleView
 from ropewalk.coordination.jobs.releases import Releases
 from ropewalk.core.codec import checksum
-from ropewalk.core.ordered_store import OrderedStore
+from ropewalk.core.lsm.ordered_store import OrderedStore
 
 # The first byte of each key in the store.
 ARRIVALS: Final = b"a"

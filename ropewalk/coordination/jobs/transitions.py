@@ -72,8 +72,8 @@ from ropewalk.coordination.jobs.state import (
 )
 from ropewalk.core.codec import checksum
 from ropewalk.core.json_layouts import are_equal
+from ropewalk.core.lsm.ordered_store import OrderedStore
 from ropewalk.core.machine import Event, Message
-from ropewalk.core.ordered_store import OrderedStore
 from ropewalk.core.refusals import Refused
 
 _ENCODE: Final = msgspec.msgpack.Encoder().encode

@@ -29,7 +29,7 @@ from ropewalk.coordination.jobs.state import (
     job_with_id,
 )
 from ropewalk.coordination.jobs.transitions import delayed_job_number, is_retention_timer, timer_ns
-from ropewalk.core.ordered_store import OrderedStore
+from ropewalk.core.lsm.ordered_store import OrderedStore
 
 
 def answer(

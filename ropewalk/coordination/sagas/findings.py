@@ -10,7 +10,7 @@ from typing import Any, Final
 from ropewalk.coordination.sagas.state import Run, State
 from ropewalk.core.attention import Finding, ReportingMachine
 from ropewalk.core.keyed import KeyedMachine
-from ropewalk.core.state import keys_in
+from ropewalk.core.keyed_state.state import keys_in
 
 _SAGAS_SAMPLED: Final = 20
 

@@ -15,7 +15,7 @@ from ropewalk.coordination.sagas.state import Run, State
 from ropewalk.coordination.sagas.versions import Given, definition_of
 from ropewalk.core.codec import checksum, encode_value
 from ropewalk.core.effects import Tombstone
-from ropewalk.core.tombstones import tombstone_of
+from ropewalk.core.keyed_state.tombstones import tombstone_of
 
 
 class Ended(msgspec.Struct, frozen=True, array_like=True):

@@ -61,7 +61,7 @@ from ropewalk.core.codec import checksum, encode_value
 from ropewalk.core.companions import Call, Neighbours, place_of, refusal, words_of
 from ropewalk.core.effects import At, Effect, Publish, Replied, Send, Tombstone
 from ropewalk.core.keyed import Applied, Entry
-from ropewalk.core.tombstones import tombstone_of
+from ropewalk.core.keyed_state.tombstones import tombstone_of
 from ropewalk.core.transaction_parts import HOLD
 from ropewalk.errors import invariant
 

@@ -46,7 +46,7 @@ from ropewalk.coordination.workflows.state import (
 from ropewalk.core.attention import Finding
 from ropewalk.core.codec import checksum
 from ropewalk.core.keyed import Applied
-from ropewalk.core.state import keys_after
+from ropewalk.core.keyed_state.state import keys_after
 
 _EMPTY: Final = BacklogSize()
 _RUNS_SAMPLED: Final = 16

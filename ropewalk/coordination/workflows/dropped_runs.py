@@ -13,7 +13,7 @@ from typing import Final
 from ropewalk.coordination.workflows.messages import Listed, Operate
 from ropewalk.coordination.workflows.state import DROPPED, Run, State, Value, What, index_prefix
 from ropewalk.core.attention import Finding
-from ropewalk.core.state import keys_after
+from ropewalk.core.keyed_state.state import keys_after
 
 UNDER_WAY: Final = (State.RUNNING, State.COMPENSATING)
 """The states in which a run is marked. A paused or stuck run is listed already."""

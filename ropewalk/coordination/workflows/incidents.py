@@ -37,7 +37,7 @@ from ropewalk.core.attention import Finding
 from ropewalk.core.codec import encode_value
 from ropewalk.core.effects import At, Publish
 from ropewalk.core.keyed import Applied
-from ropewalk.core.state import keys_after
+from ropewalk.core.keyed_state.state import keys_after
 
 SUBJECT: Final = "/incidents"
 """The subject of the events that announce incidents. No run has this id."""

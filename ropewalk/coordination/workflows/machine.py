@@ -121,8 +121,8 @@ from ropewalk.core.attention import STALLED_S, Finding, ReportingMachine
 from ropewalk.core.codec import encode_value
 from ropewalk.core.effects import At, Effect
 from ropewalk.core.keyed import Applied
+from ropewalk.core.keyed_state.state import CachedTable, keys_after
 from ropewalk.core.machine import Batch, Outcome, Saved
-from ropewalk.core.state import CachedTable, keys_after
 from ropewalk.errors import Rejected
 
 __all__ = ["UNKNOWN", "VERSION", "WorkflowMachine", "Writes", "answer", "apply", "check", "settings_of", "summary_of"]

@@ -19,7 +19,7 @@ from ropewalk.core.codec import checksum, encode_value
 from ropewalk.core.dead_letters import SETTLE_BY_HAND
 from ropewalk.core.effects import At, Publish
 from ropewalk.core.keyed import Applied
-from ropewalk.core.state import keys_after
+from ropewalk.core.keyed_state.state import keys_after
 from ropewalk.errors import Rejected
 
 SUBJECT: Final = "/overdue"

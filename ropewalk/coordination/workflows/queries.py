@@ -53,7 +53,7 @@ from ropewalk.coordination.workflows.state import (
     plain,
     queued_names,
 )
-from ropewalk.core.state import keys_after
+from ropewalk.core.keyed_state.state import keys_after
 from ropewalk.errors import invariant
 
 

@@ -28,7 +28,7 @@ from ropewalk.coordination.workflows.state import REPEATED_START_KEYS, QueuedRun
 from ropewalk.core.codec import checksum, encode_value
 from ropewalk.core.effects import At, Publish, Send
 from ropewalk.core.keyed import Applied
-from ropewalk.core.state import keys_after
+from ropewalk.core.keyed_state.state import keys_after
 from ropewalk.errors import Rejected
 
 SUBJECT: Final = "/repeated-starts"

@@ -16,7 +16,7 @@ from ropewalk.coordination.workflows.messages import Note
 from ropewalk.coordination.workflows.state import RETRYING, Listing, QueuedRun, Value, What, index_keys, index_prefix
 from ropewalk.core.attention import Finding
 from ropewalk.core.keyed import Applied
-from ropewalk.core.state import keys_after
+from ropewalk.core.keyed_state.state import keys_after
 
 _STEP_ENDS: Final = frozenset({What.DONE, What.REFUSED, What.GAVE_UP, What.UNDONE, What.STEP_CANCELLED})
 _RUNS_SAMPLED: Final = 16

@@ -31,7 +31,7 @@ from ropewalk.coordination.workflows.state import (
 from ropewalk.core.codec import encode_value
 from ropewalk.core.effects import At, Effect, Publish
 from ropewalk.core.keyed import Applied
-from ropewalk.core.state import keys_after
+from ropewalk.core.keyed_state.state import keys_after
 
 Writes = Mapping[str, Value | None]
 UNKNOWN: Final = Refused("unknown", "No run with this id is remembered.")

@@ -25,13 +25,13 @@ from ropewalk.core.keyed import (
     Entry,
     KeyedMachine,
 )
+from ropewalk.core.keyed_state.state import keys_after
+from ropewalk.core.keyed_state.value_store import MemoryValues
 from ropewalk.core.machine import Batch, Event, Outcome, Received
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.core.round_trip import ANYTHING, FLAT_BYTES, LEVELS_LEFT, UNWRITABLE
 from ropewalk.core.schema_fingerprint import module_of
 from ropewalk.core.site_messages import CHANGE_BYTES_MAX, ENVELOPE, REFUSED, Refusal, Seen, too_large
-from ropewalk.core.state import keys_after
-from ropewalk.core.value_store import MemoryValues
 from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import Rejected
 from ropewalk.replication.sites import changes

@@ -14,9 +14,9 @@ from typing import Any, Final, cast
 import msgspec
 
 from ropewalk.core.codec import encode_value
+from ropewalk.core.keyed_state.unknown_fields import has_unknown
 from ropewalk.core.round_trip import UNREADABLE
 from ropewalk.core.schema_fingerprint import field_names_of, fields_of
-from ropewalk.core.unknown_fields import has_unknown
 from ropewalk.errors import Rejected
 from ropewalk.replication.sites.changes import Change
 

@@ -21,7 +21,7 @@ from typing import Any, Final, Generic, TypeVar, cast
 import msgspec
 
 from ropewalk.core.codec import checksum, encode_value
-from ropewalk.core.state import keys_after
+from ropewalk.core.keyed_state.state import keys_after
 from ropewalk.errors import Damaged
 
 V = TypeVar("V")

@@ -21,9 +21,9 @@ from typing import Any, Final, Protocol, cast
 
 from ropewalk.core.chain import Position
 from ropewalk.core.limits import LEADER_BUSY_MAX_S, TERM_ATTEMPTS_MAX
+from ropewalk.core.lsm.sstable import DamagedFile
 from ropewalk.core.machine import IncompatibleCode, Machine
 from ropewalk.core.partition import Partition
-from ropewalk.core.sstable import DamagedFile
 from ropewalk.errors import NotAccepted, OutcomeUnknown, RopewalkError, described, sentence
 from ropewalk.host.io_timeouts import IoTimeout
 from ropewalk.host.tasks import Tasks, fail_future, is_set_within, open_tasks, shielded

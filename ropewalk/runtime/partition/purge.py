@@ -12,7 +12,7 @@ from typing import Final
 
 from ropewalk.core.chain import START, Position
 from ropewalk.core.limits import SNAPSHOTS_KEPT
-from ropewalk.core.sstable import file_number
+from ropewalk.core.lsm.sstable import file_number
 from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.partition.recovery import has_records_after

@@ -18,13 +18,13 @@ from ropewalk.core.chain import START, Position
 from ropewalk.core.codec import VERSION_MAX, Kind, Stored, bytes_of, decode_record
 from ropewalk.core.keyed import KeyedMachine
 from ropewalk.core.limits import READ_RECORDS_MAX
+from ropewalk.core.lsm.ordered_store import StoreSizes
+from ropewalk.core.lsm.sstable import DamagedFile, file_number
 from ropewalk.core.machine import Divisible, Fingerprinted, Growing, Machine, Resharding, Shape
 from ropewalk.core.mailbox import Opening
-from ropewalk.core.ordered_store import StoreSizes
 from ropewalk.core.partition import Partition, saved_partitions
 from ropewalk.core.partitioning import PartitionId, log_name
 from ropewalk.core.result_digests import NOTED_WITHIN
-from ropewalk.core.sstable import DamagedFile, file_number
 from ropewalk.errors import Damaged, NotAccepted, OutcomeUnknown, Rejected, RopewalkError, described, sentence
 from ropewalk.host.system import program_digest, release_digest
 from ropewalk.storage.engine import Storage

@@ -44,7 +44,7 @@ from ropewalk.app.errors import Refuse, line_of, line_that_raised
 from ropewalk.app.state_machine.deploys import migrations
 from ropewalk.app.state_machine.execution.evaluation import run_in, tables_under
 from ropewalk.app.state_machine.execution.repairs import BuiltInCommand, built_in
-from ropewalk.core.ordered_store import OrderedStore
+from ropewalk.core.lsm.ordered_store import OrderedStore
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.runtime.purity import repr_of

@@ -19,8 +19,8 @@ from typing import Final
 
 from ropewalk.core.chain import START, Position
 from ropewalk.core.codec import checksum
+from ropewalk.core.lsm.ordered_store import StoreSizes
 from ropewalk.core.machine import Batch, Machine, Outcome, Received, Request, Saved
-from ropewalk.core.ordered_store import StoreSizes
 from ropewalk.errors import Damaged, Rejected, RopewalkError, invariant
 from ropewalk.storage.engine import Engine, Storage
 from ropewalk.storage.high_water_mark import Mark

@@ -28,8 +28,8 @@ from ropewalk.coordination.jobs.schedules import Schedule, plan
 from ropewalk.coordination.jobs.standing_polls import StandingPoll, StandingReply
 from ropewalk.coordination.jobs.worker import JobKind, Worker, WorkerContext
 from ropewalk.core.chain import Position
+from ropewalk.core.lsm.ordered_store import OrderedStore
 from ropewalk.core.machine import NO_ID, Batch, Request
-from ropewalk.core.ordered_store import OrderedStore
 from ropewalk.errors import NotAccepted, OutcomeUnknown, invariant
 from ropewalk.host.retry_loops import retry
 from ropewalk.host.tasks import background_tasks, is_set_within

@@ -12,8 +12,8 @@ import msgspec
 from ropewalk.core.codec import encode_value
 from ropewalk.core.effects import At
 from ropewalk.core.keyed import Applied, Entry, KeyedMachine
+from ropewalk.core.lsm.ordered_store import OrderedStore, StoreSizes
 from ropewalk.core.machine import Batch, Machine, Request
-from ropewalk.core.ordered_store import OrderedStore, StoreSizes
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import invariant
 from ropewalk.storage.segment_store import SegmentStore, open_store

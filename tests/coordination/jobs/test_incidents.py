@@ -8,7 +8,7 @@ from ropewalk.coordination.jobs.client import await_end, submit
 from ropewalk.coordination.jobs.machine import JobMachine
 from ropewalk.coordination.jobs.messages import AttemptOutcome, JobState
 from ropewalk.coordination.jobs.schedules import plan
-from ropewalk.core.ordered_store import OrderedStore
+from ropewalk.core.lsm.ordered_store import OrderedStore
 from ropewalk.testing.virtual_time import run_virtual
 from tests.coordination.jobs.test_machine import Queue, S
 from tests.coordination.jobs.test_schedules import fired, ns, schedule

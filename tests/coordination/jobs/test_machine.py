@@ -14,8 +14,8 @@ from ropewalk.coordination.jobs.messages import AttemptOutcome as Outcome
 from ropewalk.coordination.jobs.messages import JobState, QueueSettings
 from ropewalk.coordination.jobs.transitions import Transitions
 from ropewalk.core.chain import Position
+from ropewalk.core.lsm.ordered_store import OrderedStore
 from ropewalk.core.machine import NO_ID, Batch, Received, Request
-from ropewalk.core.ordered_store import OrderedStore
 from ropewalk.errors import Rejected
 
 S = 10**9

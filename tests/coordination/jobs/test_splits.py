@@ -12,8 +12,8 @@ from msgspec.structs import replace
 from ropewalk.coordination.jobs import messages as m
 from ropewalk.coordination.jobs import splits
 from ropewalk.coordination.jobs.machine import JobMachine
+from ropewalk.core.lsm.ordered_store import OrderedStore
 from ropewalk.core.machine import NO_ID, Batch, Received, Request
-from ropewalk.core.ordered_store import OrderedStore
 from ropewalk.errors import Bug
 
 S = 10**9

@@ -15,8 +15,8 @@ from msgspec.msgpack import encode
 from ropewalk.coordination.jobs import messages as m
 from ropewalk.coordination.jobs.machine import JobMachine
 from ropewalk.core.chain import Position
+from ropewalk.core.lsm.ordered_store import OrderedStore, StoreSizes
 from ropewalk.core.machine import NO_ID, Batch, Request
-from ropewalk.core.ordered_store import OrderedStore, StoreSizes
 from ropewalk.storage.files import FileSegmentStore
 from ropewalk.storage.segment_store import open_store
 from ropewalk.testing.conformance.ports import check_machine

@@ -4,7 +4,7 @@ import pytest
 
 from ropewalk.app.state_machine.splits import resharder
 from ropewalk.app.state_machine.splits.transfer import ShareCopy
-from ropewalk.core.ordered_store import OrderedStore
+from ropewalk.core.lsm.ordered_store import OrderedStore
 from ropewalk.testing.simulation.concurrent_calls import run_concurrently
 from ropewalk.testing.verdict import Violation
 from tests.app.state_machine.spanning_commands import contended

@@ -1,6 +1,6 @@
 cimport cython
 
-from ropewalk.core.memtable cimport Memtable
+from ropewalk.core.lsm.memtable cimport Memtable
 
 
 cdef class Overlay:

@@ -11,9 +11,9 @@ from functools import partial
 from itertools import chain, compress
 from typing import Final, Protocol
 
-from ropewalk.core.empty_ranges import EmptyRanges
-from ropewalk.core.memtable import Memtable, merged
-from ropewalk.core.sstable import Rows
+from ropewalk.core.lsm.empty_ranges import EmptyRanges
+from ropewalk.core.lsm.memtable import Memtable, merged
+from ropewalk.core.lsm.sstable import Rows
 
 _FIRST_PAGE_ROWS: Final = 16
 _PAGE_ROWS_MAX: Final = 1_024
@@ -25,7 +25,7 @@ _FEW_WRITES: Final = 32
 
 
 class Readable(Protocol):
-    """The reads of `core.ordered_store.OrderedStore`."""
+    """The reads of `core.lsm.ordered_store.OrderedStore`."""
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of a key, or None."""

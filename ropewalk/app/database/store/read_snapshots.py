@@ -13,8 +13,8 @@ from itertools import takewhile
 
 from ropewalk.app.database.limits import READ_SNAPSHOT_BYTES_MAX
 from ropewalk.app.database.store.overlay import Overlay
-from ropewalk.core.memtable import ROW_OVERHEAD_BYTES
-from ropewalk.core.ordered_store import OrderedStore
+from ropewalk.core.lsm.memtable import ROW_OVERHEAD_BYTES
+from ropewalk.core.lsm.ordered_store import OrderedStore
 from ropewalk.errors import NotAccepted
 
 

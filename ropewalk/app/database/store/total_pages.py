@@ -24,7 +24,7 @@ from ropewalk.app.database.store.totals import (
     decode_total,
     encode_total,
 )
-from ropewalk.core.ordered_store import OrderedStore
+from ropewalk.core.lsm.ordered_store import OrderedStore
 
 Groups = list[tuple[bytes, bytes]]
 """Groups in order, each with its index's prefix, and with its encoded total. No group is empty."""

@@ -25,7 +25,7 @@ import msgspec
 from ropewalk.app.database.limits import AMOUNT_DIGITS_MAX, TOTALS_FIELDS_MAX
 from ropewalk.app.database.store.keys import END, InvalidKey
 from ropewalk.app.database.store.schema import TOTALS, Schema, prefix_of
-from ropewalk.core.ordered_store import OrderedStore
+from ropewalk.core.lsm.ordered_store import OrderedStore
 
 STAYING: Final = b"\0"
 LEAVING: Final = b"\1"

@@ -13,10 +13,10 @@ from typing import Final, Self
 import msgspec
 
 from ropewalk.app.node.optimistic.shared_memory import ChangeRing
-from ropewalk.core.empty_ranges import EmptyRanges
-from ropewalk.core.memtable import Memtable
-from ropewalk.core.ordered_store import Flush, OrderedStore, SavedRun, saved_run
-from ropewalk.core.sorted_run import SortedRun
+from ropewalk.core.lsm.empty_ranges import EmptyRanges
+from ropewalk.core.lsm.memtable import Memtable
+from ropewalk.core.lsm.ordered_store import Flush, OrderedStore, SavedRun, saved_run
+from ropewalk.core.lsm.sorted_run import SortedRun
 
 SLICE_BYTES: Final = 1_048_576
 """Encoding a slice stops the leader for a few milliseconds. Each takes a round trip, which is slow under load."""

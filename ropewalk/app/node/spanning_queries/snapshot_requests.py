@@ -21,7 +21,7 @@ from ropewalk.app.database.store.read_sets import ReadIndex, ReadSet
 from ropewalk.app.state_machine.machine import AppMachine
 from ropewalk.app.state_machine.spanning_commands.query_view import WriteLocks, commits_after
 from ropewalk.app.state_machine.spanning_locks.lock_messages import PART_BYTES, Commit
-from ropewalk.core.memtable import ROW_OVERHEAD_BYTES
+from ropewalk.core.lsm.memtable import ROW_OVERHEAD_BYTES
 from ropewalk.errors import NotAccepted
 from ropewalk.runtime.inspections import Inspection
 from ropewalk.runtime.partition.local import LocalPartition

@@ -24,7 +24,7 @@ from ropewalk.app.database.store.schema import Schema, TableSchema
 from ropewalk.app.state_machine.deploys.additions import additions, other_changes
 from ropewalk.app.state_machine.deploys.migrations import reconciled
 from ropewalk.app.state_machine.deploys.schema_history import earlier_version, has_run, way_back
-from ropewalk.core.ordered_store import OrderedStore
+from ropewalk.core.lsm.ordered_store import OrderedStore
 
 
 def order_problems(stored: Schema, code: Registry) -> Iterator[str]:

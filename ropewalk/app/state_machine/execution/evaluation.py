@@ -61,9 +61,9 @@ from ropewalk.core import json_layouts
 from ropewalk.core.callers import Caller
 from ropewalk.core.chain import Position
 from ropewalk.core.earlier_ids import AMBIGUOUS
+from ropewalk.core.lsm.sstable import DamagedFile
 from ropewalk.core.machine import NO_ID, Event, Failure, Message, Step
 from ropewalk.core.proposal import Waiter, WaitingEvaluation, reply_to_retry
-from ropewalk.core.sstable import DamagedFile
 from ropewalk.errors import Bug, described
 from ropewalk.host.watchdog import Interrupted, Watch, WatchSeries
 from ropewalk.observability.function_meters import BOUNDS_S, FunctionMeter

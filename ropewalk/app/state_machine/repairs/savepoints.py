@@ -11,7 +11,7 @@ from ropewalk.app.database.rows.codecs import reason_of
 from ropewalk.app.database.store.overlay import CommandOverlay
 from ropewalk.app.database.transactions.transaction import CURRENT, Transaction
 from ropewalk.app.errors import Refuse
-from ropewalk.core.sstable import DamagedFile
+from ropewalk.core.lsm.sstable import DamagedFile
 from ropewalk.errors import Bug
 
 T = TypeVar("T")

@@ -28,7 +28,7 @@ from ropewalk.app.database.store.schema import GENERATION_BYTES, PREFIX_BYTES
 from ropewalk.app.state_machine.spanning_commands.speculation import SpeculativeView
 from ropewalk.app.state_machine.spanning_locks.leases import Leases, WaitingCommand
 from ropewalk.app.state_machine.spanning_locks.lock_messages import Mode
-from ropewalk.core.ordered_store import OrderedStore
+from ropewalk.core.lsm.ordered_store import OrderedStore
 
 _FIRST_KEYS: Final = 64
 _KEYS_MAX: Final = 8_192

@@ -25,7 +25,7 @@ from ropewalk.app.errors import Refuse, user_line
 from ropewalk.app.state_machine.spanning_locks.convoys import Plan
 from ropewalk.app.state_machine.spanning_locks.leases import Leases
 from ropewalk.app.state_machine.spanning_locks.lock_messages import POOL, Mode
-from ropewalk.core.sstable import DamagedFile
+from ropewalk.core.lsm.sstable import DamagedFile
 from ropewalk.host.watchdog import limit_running
 
 Replicas = Callable[[int], tuple[Placement, Readable] | None]

@@ -29,7 +29,7 @@ from ropewalk.app.database.store.version_store import VersionStore
 from ropewalk.app.database.transactions import queue
 from ropewalk.app.database.transactions.inbox import INBOX
 from ropewalk.app.database.transactions.retry_permits import is_permit
-from ropewalk.core.ordered_store import OrderedStore
+from ropewalk.core.lsm.ordered_store import OrderedStore
 from ropewalk.core.partitioning import PartitionId, partition_of, partition_of_hash
 
 

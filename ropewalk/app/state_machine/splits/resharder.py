@@ -50,9 +50,9 @@ from ropewalk.app.state_machine.splits.transfer import (
     ShareSweep,
 )
 from ropewalk.core.limits import OUTBOX_BYTES_MAX, OUTBOX_MESSAGES_MAX
+from ropewalk.core.lsm.ordered_store import OrderedStore
 from ropewalk.core.machine import NO_ID, Batch, Message, Received
 from ropewalk.core.mailbox import Mailbox
-from ropewalk.core.ordered_store import OrderedStore
 from ropewalk.core.partitioning import PartitionId, PartitionMap, Topology, log_name, map_of, parse_log_name
 from ropewalk.core.reply_store import ReplyStore
 from ropewalk.errors import invariant

@@ -34,7 +34,7 @@ from ropewalk.app.database.store.schema import (
 from ropewalk.app.database.store.totals import Changes, add_entry, is_leaving, set_aside, take_back
 from ropewalk.app.state_machine.spanning_locks.lock_messages import PART_BYTES
 from ropewalk.app.state_machine.splits.shares import ShareRule, Shares
-from ropewalk.core.ordered_store import OrderedStore
+from ropewalk.core.lsm.ordered_store import OrderedStore
 from ropewalk.core.reply_store import ReplyStore
 
 _STEP_BYTES: Final = 1_048_576

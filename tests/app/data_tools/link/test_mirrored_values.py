@@ -16,7 +16,7 @@ from ropewalk.app.data_tools.sql.queries import open_answer
 from ropewalk.app.database.store.schema import Schema
 from ropewalk.app.state_machine.deploys.migrations import reconciled
 from ropewalk.app.state_machine.followed_tables.messages import FollowState, SourceColumns
-from ropewalk.core.ordered_store import OrderedStore
+from ropewalk.core.lsm.ordered_store import OrderedStore
 from tests.app.data_tools.link.test_starts import status
 from tests.app.data_tools.sql.conftest import Billing, Target
 from tests.cli.running import running

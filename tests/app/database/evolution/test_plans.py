@@ -12,7 +12,7 @@ from ropewalk.app.database.rows.codec import RowCodec
 from ropewalk.app.database.rows.definitions import StoredTable
 from ropewalk.app.database.store.schema import Schema
 from ropewalk.app.state_machine.deploys.migrations import reconciled
-from ropewalk.core.ordered_store import OrderedStore
+from ropewalk.core.lsm.ordered_store import OrderedStore
 from tests.app.database.evolution.changes import Types
 
 SEEDS = int(os.environ.get("PLAN_SEEDS", "150"))

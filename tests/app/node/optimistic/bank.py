@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from ropewalk import App, Refuse
 from ropewalk.app import Migration
 from ropewalk.app.state_machine.machine import AppMachine
-from ropewalk.core.ordered_store import StoreSizes
+from ropewalk.core.lsm.ordered_store import StoreSizes
 from ropewalk.storage.segment_store import open_store
 
 IS_MIGRATED = os.environ.get("BANK_RELEASE") == "2"

@@ -6,7 +6,7 @@ import pytest
 
 from ropewalk.app.node.optimistic.shared_memory import ChangeRing, ChangesLost
 from ropewalk.app.node.optimistic.store_copy import PublishingStore, StoreCopy
-from ropewalk.core.ordered_store import StoreSizes
+from ropewalk.core.lsm.ordered_store import StoreSizes
 from ropewalk.storage.files import FileSegmentStore, ForeignFiles
 from ropewalk.storage.segment_store import open_store
 

@@ -21,8 +21,8 @@ from ropewalk.app.database.store.schema import QUEUE, QUEUE_END
 from ropewalk.app.database.transactions.link_gate import LinkLease, queue_time_ns
 from ropewalk.app.database.transactions.queue import ENQUEUED
 from ropewalk.app.state_machine.followed_tables.messages import LINK_STEP, LinkedCall, LinkState, LinkStep
+from ropewalk.core.lsm.ordered_store import OrderedStore
 from ropewalk.core.machine import Request
-from ropewalk.core.ordered_store import OrderedStore
 from ropewalk.errors import NotAccepted, OutcomeUnknown
 from ropewalk.testing.simulation.app_partitions import AppSimulation
 from ropewalk.testing.verdict import Passed

@@ -18,7 +18,7 @@ from ropewalk.app.state_machine.spanning_commands import coordinator
 from ropewalk.app.state_machine.spanning_commands.speculation import SpeculativeView
 from ropewalk.app.state_machine.spanning_locks import leases
 from ropewalk.app.state_machine.spanning_locks.lock_messages import MIGRATION, Ask, Grant, Mode, Release, Wound
-from ropewalk.core.ordered_store import OrderedStore
+from ropewalk.core.lsm.ordered_store import OrderedStore
 from ropewalk.core.partitioning import PartitionId
 
 app = App("edges")

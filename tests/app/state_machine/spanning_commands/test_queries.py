@@ -19,7 +19,7 @@ from ropewalk.app.database.store.keys import END, encode_key
 from ropewalk.app.node.local_backend import EmbeddedBackend
 from ropewalk.app.state_machine.spanning_commands.participant import LockParticipant
 from ropewalk.app.state_machine.spanning_locks.lock_messages import Commit, decode_mail
-from ropewalk.core.ordered_store import OrderedStore
+from ropewalk.core.lsm.ordered_store import OrderedStore
 from ropewalk.errors import Bug, Failed, NotAccepted
 from ropewalk.host.tasks import background_tasks
 from ropewalk.runtime.cluster import Placement

@@ -17,8 +17,8 @@ from ropewalk.app.database.store.keys import encode_key
 from ropewalk.app.database.store.overlay import Overlay
 from ropewalk.app.state_machine.spanning_commands import retries
 from ropewalk.app.state_machine.spanning_commands.retries import RuleHistory
+from ropewalk.core.lsm.ordered_store import OrderedStore
 from ropewalk.core.machine import Request
-from ropewalk.core.ordered_store import OrderedStore
 from ropewalk.core.partitioning import PartitionId
 from tests.app.state_machine.spanning_commands.test_commands import until_unlocked
 from tests.app.test_export import run

@@ -20,9 +20,9 @@ from ropewalk.app.state_machine.splits.shares import Locality, Shares
 from ropewalk.app.state_machine.splits.transfer import ShareCopy
 from ropewalk.app.state_machine.state import AppState
 from ropewalk.core.limits import OUTBOX_MESSAGES_MAX
+from ropewalk.core.lsm.ordered_store import OrderedStore
 from ropewalk.core.machine import Batch, Message, Request
 from ropewalk.core.mailbox import Delivery, Mailbox, Receipt
-from ropewalk.core.ordered_store import OrderedStore
 from ropewalk.core.partitioning import PartitionId, count_of, map_of, partition_of, place_in
 from ropewalk.core.reply_store import ReplyStore
 from tests.app.state_machine.splits.test_split import release

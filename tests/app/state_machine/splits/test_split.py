@@ -17,8 +17,8 @@ from ropewalk.app.state_machine.machine import AppMachine
 from ropewalk.app.state_machine.splits.protocol import SplitStage
 from ropewalk.app.state_machine.splits.resharder import Resharder
 from ropewalk.app.testing import AppTest
+from ropewalk.core.lsm.ordered_store import OrderedStore
 from ropewalk.core.mailbox import Retry
-from ropewalk.core.ordered_store import OrderedStore
 from ropewalk.core.partition import Partition
 from ropewalk.core.partitioning import hash_of, map_of, partition_of
 from tests.app.state_machine.spanning_commands import club

@@ -6,8 +6,8 @@ import pytest
 
 from ropewalk.core.chain import Position
 from ropewalk.core.keyed import Entry
+from ropewalk.core.keyed_state.state import InMemory
 from ropewalk.core.partitioning import PartitionId
-from ropewalk.core.state import InMemory
 from ropewalk.systems.commerce.stock.machine import answer, apply
 from ropewalk.systems.commerce.stock.messages import (
     Claim,

@@ -16,10 +16,10 @@ from typing import Any, Final, NoReturn, Protocol, TypeVar, runtime_checkable
 
 import msgspec
 
-from ropewalk.core.key_scan import Ordered
-from ropewalk.core.ordered_store import OrderedStore
-from ropewalk.core.tombstones import TombstoneStore
-from ropewalk.core.undo_log import UndoLog
+from ropewalk.core.keyed_state.key_scan import Ordered
+from ropewalk.core.keyed_state.tombstones import TombstoneStore
+from ropewalk.core.keyed_state.undo_log import UndoLog
+from ropewalk.core.lsm.ordered_store import OrderedStore
 
 V = TypeVar("V")
 

@@ -12,8 +12,8 @@ from collections.abc import Iterable, Iterator
 from itertools import compress
 from typing import Final, Protocol
 
-from ropewalk.core.kernel import bisect_left, bisect_right
-from ropewalk.core.sstable import Rows
+from ropewalk.core.lsm.kernel import bisect_left, bisect_right
+from ropewalk.core.lsm.sstable import Rows
 
 _TOMBSTONES_MIN: Final = 32
 """Fewer consecutive tombstones are read faster than a seek skips them."""

@@ -1,7 +1,7 @@
 """An ordered key-value store of bytes that may outgrow memory: a log-structured merge tree (LSM tree).
 
     memtable   ▪                      the newest writes; flushed when it is full, and by a checkpoint
-    tier 0     ▪▪ ▪▪ ▪▪               sorted runs of immutable files (`core.sstable`), newest first
+    tier 0     ▪▪ ▪▪ ▪▪               sorted runs of immutable files (`core.lsm.sstable`), newest first
     tier 1     ▪▪▪▪▪▪▪▪ ▪▪▪▪▪▪▪▪      16 runs of a tier are merged into one of the next
     oldest     ▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪ all runs are merged when the others together are as large as this one
 
@@ -11,7 +11,7 @@ writes only what changed, a start reads only that list, and backups and joining 
 Each write pays for a little flushing and compaction, so there is no background thread and no long pause. A compaction
 replaces its inputs file by file, and goes on after a restart. Replicas have the same rows, but not the same files.
 
-A deletion leaves a tombstone only if a file may have the key. Scans learn to skip those (`core.empty_ranges`).
+A deletion leaves a tombstone only if a file may have the key. Scans learn to skip those (`core.lsm.empty_ranges`).
 
 A partition's values, timers, tombstones and remembered replies each have a store, as column families do in RocksDB.
 
@@ -29,14 +29,14 @@ from typing import Final, cast
 
 import msgspec
 
-from ropewalk.core.empty_ranges import EmptyRanges
-from ropewalk.core.kernel import bisect_left, bisect_right, total_bytes
+from ropewalk.core.lsm.empty_ranges import EmptyRanges
+from ropewalk.core.lsm.kernel import bisect_left, bisect_right, total_bytes
+from ropewalk.core.lsm.memtable import ROW_OVERHEAD_BYTES, Memtable, merged
+from ropewalk.core.lsm.read_cache import ReadCache
+from ropewalk.core.lsm.sorted_run import SortedRun, find
+from ropewalk.core.lsm.sstable import FileInfo, Files, RecentBlocks, Rows, Sstable, SstableWriter, file_number
+from ropewalk.core.lsm.store_reader import StoreReader
 from ropewalk.core.machine import Saved
-from ropewalk.core.memtable import ROW_OVERHEAD_BYTES, Memtable, merged
-from ropewalk.core.read_cache import ReadCache
-from ropewalk.core.sorted_run import SortedRun, find
-from ropewalk.core.sstable import FileInfo, Files, RecentBlocks, Rows, Sstable, SstableWriter, file_number
-from ropewalk.core.store_reader import StoreReader
 from ropewalk.errors import Damaged, NotAccepted, RopewalkError, invariant
 
 _MIB: Final = 1_048_576

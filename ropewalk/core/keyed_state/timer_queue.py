@@ -13,8 +13,8 @@ import msgspec
 
 from ropewalk.core.chunked_encoder import array_head, elements
 from ropewalk.core.codec import encode_value
+from ropewalk.core.lsm.ordered_store import OrderedStore
 from ropewalk.core.machine import Saved
-from ropewalk.core.ordered_store import OrderedStore
 
 Timer = tuple[int, int, bytes]
 """Due time in nanoseconds, sequence number, and encoded command."""

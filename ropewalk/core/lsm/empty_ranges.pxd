@@ -1,6 +1,6 @@
 cimport cython
 
-from ropewalk.core.kernel cimport bisect_left, bisect_right
+from ropewalk.core.lsm.kernel cimport bisect_left, bisect_right
 
 @cython.final
 cdef class EmptyRanges:

@@ -19,8 +19,8 @@ import msgspec
 
 from ropewalk.core.chunked_encoder import elements
 from ropewalk.core.codec import encode_value
+from ropewalk.core.lsm.ordered_store import OrderedStore
 from ropewalk.core.machine import Saved
-from ropewalk.core.ordered_store import OrderedStore
 
 T = TypeVar("T")
 

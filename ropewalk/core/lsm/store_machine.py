@@ -10,8 +10,8 @@ from itertools import chain
 
 from ropewalk.core.chunked_encoder import elements
 from ropewalk.core.codec import checksum_in_steps
+from ropewalk.core.lsm.ordered_store import OrderedStore
 from ropewalk.core.machine import Saved
-from ropewalk.core.ordered_store import OrderedStore
 
 
 class StoreMachine(ABC):

@@ -1,6 +1,6 @@
 cimport cython
 
-from ropewalk.core.kernel cimport bisect_left, bisect_right, merge_rows, total_bytes
+from ropewalk.core.lsm.kernel cimport bisect_left, bisect_right, merge_rows, total_bytes
 
 cdef Py_ssize_t _CHUNK_KEYS
 

@@ -1,4 +1,4 @@
-"""The lookups and short pages of an ordered store, which are compiled. `core.ordered_store` has all else.
+"""The lookups and short pages of an ordered store, which are compiled. `core.lsm.ordered_store` has all else.
 
     memtable ──► memtables being flushed ──► cached rows (lookups only) ──► sorted runs, newest first
 
@@ -12,11 +12,11 @@ Checked by: tests/core/test_ordered_store.py
 from collections.abc import Callable
 from typing import Any, Final
 
-from ropewalk.core.empty_ranges import EmptyRanges
-from ropewalk.core.kernel import bisect_right
-from ropewalk.core.memtable import Memtable
-from ropewalk.core.read_cache import CacheTable, ReadCache
-from ropewalk.core.sorted_run import SortedRun, find, short_scan
+from ropewalk.core.lsm.empty_ranges import EmptyRanges
+from ropewalk.core.lsm.kernel import bisect_right
+from ropewalk.core.lsm.memtable import Memtable
+from ropewalk.core.lsm.read_cache import CacheTable, ReadCache
+from ropewalk.core.lsm.sorted_run import SortedRun, find, short_scan
 from ropewalk.errors import RopewalkError
 
 _SHORT_PAGE_ROWS: Final = 256

@@ -25,8 +25,8 @@ from zlib import crc32
 import msgspec
 
 from ropewalk.core.codec import checksum
-from ropewalk.core.kernel import Block, bisect_left, bisect_right, total_bytes
-from ropewalk.core.read_cache import CacheTable, ReadCache
+from ropewalk.core.lsm.kernel import Block, bisect_left, bisect_right, total_bytes
+from ropewalk.core.lsm.read_cache import CacheTable, ReadCache
 from ropewalk.errors import Damaged, sentence
 
 Rows = tuple[list[bytes], list[bytes]]

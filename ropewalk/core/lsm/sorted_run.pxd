@@ -1,8 +1,8 @@
 cimport cython
 
-from ropewalk.core.kernel cimport bisect_left, bisect_right, merge_rows
-from ropewalk.core.memtable cimport Memtable
-from ropewalk.core.sstable cimport Sstable
+from ropewalk.core.lsm.kernel cimport bisect_left, bisect_right, merge_rows
+from ropewalk.core.lsm.memtable cimport Memtable
+from ropewalk.core.lsm.sstable cimport Sstable
 
 cdef Py_ssize_t _SPARE_ROWS
 

@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from typing import Final
 from zlib import crc32
 
-from ropewalk.core.kernel import bisect_left, bisect_right, merge_rows
-from ropewalk.core.memtable import Memtable
-from ropewalk.core.sstable import Rows, Sstable, overlapping
+from ropewalk.core.lsm.kernel import bisect_left, bisect_right, merge_rows
+from ropewalk.core.lsm.memtable import Memtable
+from ropewalk.core.lsm.sstable import Rows, Sstable, overlapping
 
 _SPARE_ROWS: Final = 8
 """Rows that a short scan takes beyond its limit, if that reads no other block. They make up for deleted ones."""

@@ -1,10 +1,10 @@
 cimport cython
 
-from ropewalk.core.empty_ranges cimport EmptyRanges
-from ropewalk.core.kernel cimport bisect_right
-from ropewalk.core.memtable cimport Memtable
-from ropewalk.core.read_cache cimport CacheTable
-from ropewalk.core.sorted_run cimport find, short_scan
+from ropewalk.core.lsm.empty_ranges cimport EmptyRanges
+from ropewalk.core.lsm.kernel cimport bisect_right
+from ropewalk.core.lsm.memtable cimport Memtable
+from ropewalk.core.lsm.read_cache cimport CacheTable
+from ropewalk.core.lsm.sorted_run cimport find, short_scan
 
 
 cdef class StoreReader:

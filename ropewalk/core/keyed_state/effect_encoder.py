@@ -10,6 +10,7 @@ import msgspec
 
 from ropewalk.core.codec import encode_value
 from ropewalk.core.effects import At, Effect, Publish, Respond, Send, Tombstone, mistake_in
+from ropewalk.core.keyed_state.timer_queue import Timer
 from ropewalk.core.machine import (
     VALUES_CHECKED,
     Event,
@@ -17,7 +18,6 @@ from ropewalk.core.machine import (
 )
 from ropewalk.core.partitioning import PartitionId, parse_log_name, partition_of
 from ropewalk.core.round_trip import ANYTHING, FLAT_BYTES, LEVELS_LEFT, UNREADABLE, UNWRITABLE
-from ropewalk.core.timer_queue import Timer
 from ropewalk.errors import (
     InvalidResult,
     Rejected,

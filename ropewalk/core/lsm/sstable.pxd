@@ -1,8 +1,8 @@
 cimport cython
 from libc.stdint cimport uint64_t
 
-from ropewalk.core.kernel cimport Block, bisect_left, bisect_right, total_bytes
-from ropewalk.core.read_cache cimport CacheTable
+from ropewalk.core.lsm.kernel cimport Block, bisect_left, bisect_right, total_bytes
+from ropewalk.core.lsm.read_cache cimport CacheTable
 
 cdef int _MASK_SHIFT
 

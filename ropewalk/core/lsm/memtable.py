@@ -7,8 +7,8 @@ from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import Final
 
-from ropewalk.core.kernel import bisect_left, bisect_right, merge_rows, total_bytes
-from ropewalk.core.sstable import Rows
+from ropewalk.core.lsm.kernel import bisect_left, bisect_right, merge_rows, total_bytes
+from ropewalk.core.lsm.sstable import Rows
 
 ROW_OVERHEAD_BYTES: Final = 100
 """The memory that Python needs for a row, besides its key and value. It also weighs the time to process one."""

@@ -22,16 +22,7 @@ import msgspec
 
 from ropewalk.core.chunked_encoder import STEP, array_head, elements, list_in_pieces
 from ropewalk.core.codec import encode_value
-from ropewalk.core.machine import (
-    MUTATIONS_UNDONE,
-    VALUES_CHECKED,
-    Saved,
-)
-from ropewalk.core.ordered_store import OrderedStore
-from ropewalk.core.round_trip import ANYTHING, FLAT_BYTES, LEVELS_LEFT, UNREADABLE, UNWRITABLE
-from ropewalk.core.schema_fingerprint import is_immutable
-from ropewalk.core.sstable import Rows
-from ropewalk.core.state import (
+from ropewalk.core.keyed_state.state import (
     CachedTable,
     InGroups,
     InMemory,
@@ -42,8 +33,17 @@ from ropewalk.core.state import (
     TrackedInMemory,
     keys_after,
 )
-from ropewalk.core.undo_log import UndoLog
-from ropewalk.core.unknown_fields import has_unknown, keep_unknown
+from ropewalk.core.keyed_state.undo_log import UndoLog
+from ropewalk.core.keyed_state.unknown_fields import has_unknown, keep_unknown
+from ropewalk.core.lsm.ordered_store import OrderedStore
+from ropewalk.core.lsm.sstable import Rows
+from ropewalk.core.machine import (
+    MUTATIONS_UNDONE,
+    VALUES_CHECKED,
+    Saved,
+)
+from ropewalk.core.round_trip import ANYTHING, FLAT_BYTES, LEVELS_LEFT, UNREADABLE, UNWRITABLE
+from ropewalk.core.schema_fingerprint import is_immutable
 from ropewalk.errors import (
     Damaged,
     Failed,
