@@ -41,7 +41,9 @@ def test_the_story_is_told_from_the_wheel_alone(built: Path, tmp_path: Path) -> 
 def test_the_wheel_serves_its_own_copy_of_swagger_ui_with_the_licence(built: Path, tmp_path: Path) -> None:
     with ZipFile(built) as wheel:
         wheel.extractall(tmp_path)
-    program = "from ropewalk.http.swagger_ui import _FILES, _files_folder; print(_files_folder(), *_FILES)"
+    program = (
+        "from ropewalk.http.builtin_routes.swagger_ui import _FILES, _files_folder; print(_files_folder(), *_FILES)"
+    )
     folder, *served = subprocess.check_output([sys.executable, "-c", program], cwd=tmp_path, text=True).split()
     assert Path(folder).is_relative_to(tmp_path)
     assert {each.name for each in Path(folder).iterdir()} == {"LICENSE", *served}

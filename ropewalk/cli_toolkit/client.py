@@ -28,7 +28,7 @@ from ropewalk.cli_toolkit.options import stacked
 from ropewalk.cli_toolkit.terminal import NO_PERMISSION, say, spinner
 from ropewalk.core.limits import DEADLINE_MAX_S
 from ropewalk.errors import Rejected, reason_of
-from ropewalk.http.httpx_clients import (
+from ropewalk.http.clients.httpx_clients import (
     ACCESS_PROBLEMS,
     API_KEY_VARIABLE,
     FROM_ENVIRONMENT,

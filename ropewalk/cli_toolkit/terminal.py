@@ -94,7 +94,7 @@ class _Denied(click.ClickException):
 
 def command_error(error: RopewalkError) -> click.ClickException:
     """Return the exception that ends a command with an error's message, and with exit code 1 or 77."""
-    from ropewalk.http.httpx_clients import ACCESS_PROBLEMS
+    from ropewalk.http.clients.httpx_clients import ACCESS_PROBLEMS
 
     return (_Denied if getattr(error, "name", None) in ACCESS_PROBLEMS else click.ClickException)(str(error))
 

@@ -11,7 +11,7 @@ import msgspec
 from starlette.requests import Request
 
 from ropewalk.core.vector_clock import VectorClock
-from ropewalk.http.client import question_of
+from ropewalk.http.clients.client import question_of
 from ropewalk.http.endpoints import CallOptions, Endpoint, Method, deadline_after
 from ropewalk.http.request_coalescing import CoalescingRule
 from ropewalk.http.requests import ENDS, REQUEST_ID, with_body

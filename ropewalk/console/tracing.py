@@ -15,7 +15,7 @@ import msgspec
 from ropewalk.console.limits import ROWS_PAGE, SILENT_S
 from ropewalk.console.markup import link
 from ropewalk.errors import RopewalkError
-from ropewalk.http.httpx_clients import login_of, without_login
+from ropewalk.http.clients.httpx_clients import login_of, without_login
 from ropewalk.net.proxies import NO_PROXY_MOUNTS
 from ropewalk.net.security.access_folder import AccessFolder
 from ropewalk.net.urls import without_password

@@ -11,9 +11,9 @@ from zlib import crc32
 
 from ropewalk.core.mailbox import ANCHOR_BITS
 from ropewalk.errors import NotAccepted
-from ropewalk.http import event_routes
-from ropewalk.http.client import ServiceClient
-from ropewalk.http.event_routes import EventView, GetEvents
+from ropewalk.http.builtin_routes import event_routes
+from ropewalk.http.builtin_routes.event_routes import EventView, GetEvents
+from ropewalk.http.clients.client import ServiceClient
 from ropewalk.http.problems import Problem
 
 

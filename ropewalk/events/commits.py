@@ -12,8 +12,8 @@ from typing import Final, NoReturn
 from ropewalk.core.attention import STALLED_S, Finding
 from ropewalk.core.event_fields import Reads
 from ropewalk.errors import Rejected, RopewalkError, sentence
-from ropewalk.http.client import ServiceClient
-from ropewalk.http.event_routes import COMMIT, CommitCursor
+from ropewalk.http.builtin_routes.event_routes import COMMIT, CommitCursor
+from ropewalk.http.clients.client import ServiceClient
 from ropewalk.net.resilience.outcomes import ForeignAnswer
 from ropewalk.observability.attention import FindingReporter
 from ropewalk.runtime.event_readers import COMMIT_EVERY_S

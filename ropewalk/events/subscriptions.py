@@ -47,11 +47,11 @@ from ropewalk.events.merge import Horizons, TimeMerge
 from ropewalk.events.messages import ReceivedEvent
 from ropewalk.host.retry_loops import RetryLoop
 from ropewalk.host.tasks import background_tasks, open_tasks
-from ropewalk.http import event_routes
-from ropewalk.http.client import WAIT_S, Reachable, ServiceClient, connect
+from ropewalk.http.builtin_routes import event_routes
+from ropewalk.http.builtin_routes.event_routes import EventView, Feeds, FeedState, GetEvents, GetFeeds
+from ropewalk.http.clients.client import WAIT_S, Reachable, ServiceClient, connect
+from ropewalk.http.clients.httpx_clients import API_KEY_VARIABLE, FROM_ENVIRONMENT, ClientCredentials
 from ropewalk.http.companions import at_each_site
-from ropewalk.http.event_routes import EventView, Feeds, FeedState, GetEvents, GetFeeds
-from ropewalk.http.httpx_clients import API_KEY_VARIABLE, FROM_ENVIRONMENT, ClientCredentials
 from ropewalk.http.problems import Problem
 from ropewalk.http.typed_routes import members
 from ropewalk.observability.metrics import SubscriberMetrics

@@ -7,22 +7,21 @@ from ropewalk.exports import lazy_exports
 if TYPE_CHECKING:
     from ropewalk.http.application import METRICS, Application, Edge, all_operations_of, health_response
     from ropewalk.http.blob_response import BlobResponse, blob_header_lines, blob_headers
-    from ropewalk.http.blocking_client import BlockingClient
     from ropewalk.http.budgets import hold_bytes
-    from ropewalk.http.client import ServiceClient, connect
+    from ropewalk.http.builtin_routes.derived_feed_routes import with_derived_feed
+    from ropewalk.http.builtin_routes.event_routes import FEEDS, FOLLOWING_OPERATIONS, GetFeeds, with_feed
+    from ropewalk.http.clients.blocking_client import BlockingClient
+    from ropewalk.http.clients.client import ServiceClient, connect
+    from ropewalk.http.clients.httpx_clients import ClientCredentials, async_http_client
+    from ropewalk.http.clients.transport import HttpRequest, ask, call, check_url, open_client
     from ropewalk.http.command_batcher import CommandBatcher, CommandFailure
     from ropewalk.http.companions import ask_as, call_companion, with_companions
-    from ropewalk.http.connections import ConnectionBounds, FastPath
     from ropewalk.http.cors import parse_origin
     from ropewalk.http.cross_site import cross_site_problem
-    from ropewalk.http.derived_feed_routes import with_derived_feed
     from ropewalk.http.disconnect import unless_disconnected
     from ropewalk.http.download import Download
     from ropewalk.http.endpoints import CallOptions, Endpoint, Method, deadline_after, operation_of, operations_of
-    from ropewalk.http.event_routes import FEEDS, FOLLOWING_OPERATIONS, GetFeeds, with_feed
-    from ropewalk.http.guarded_requests import guarded_fast_path
     from ropewalk.http.html_page import HTML, HtmlPage
-    from ropewalk.http.httpx_clients import ClientCredentials, async_http_client
     from ropewalk.http.ignored_elements import (
         IgnoredElement,
         add_warning_headers,
@@ -33,6 +32,9 @@ if TYPE_CHECKING:
     from ropewalk.http.leader_handlers import LeaderHandler
     from ropewalk.http.operation_relay import OperationRelay
     from ropewalk.http.problems import Problem, bad_request, no_such_path, not_found, problem_response, refusal
+    from ropewalk.http.protocol.connections import ConnectionBounds, FastPath
+    from ropewalk.http.protocol.guarded_requests import guarded_fast_path
+    from ropewalk.http.protocol.zero_copy import FileResponsePlan
     from ropewalk.http.public_urls import FORWARDING_HEADERS, proxied_url_of, public_url_of, service_link, service_url
     from ropewalk.http.ranges import has_etag, requested_range
     from ropewalk.http.request_coalescing import CoalescingRule
@@ -58,9 +60,7 @@ if TYPE_CHECKING:
     from ropewalk.http.router import EncodedRouter, NoFields, Router, after_number, check_limit, check_page
     from ropewalk.http.server import DEFAULT_HOST, Closing, serving, serving_application
     from ropewalk.http.submission import submit_requests
-    from ropewalk.http.transport import HttpRequest, ask, call, check_url, open_client
     from ropewalk.http.uploads import Upload, receive_upload, upload_of
-    from ropewalk.http.zero_copy import FileResponsePlan
 else:
     __getattr__, __dir__ = lazy_exports(__name__)
 

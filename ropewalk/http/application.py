@@ -8,7 +8,7 @@ Several services on one port have these paths below their names, `/orders/comman
 
 A request meets one dictionary, its budget and its handler: no middleware, and no span unless tracing is on. Under
 access control, this is the one place where its caller is identified and its permission is checked, before its body is
-read. Plain commands and queries take a shorter way, with the same checks: `ropewalk.http.direct_commands`.
+read. Plain commands and queries take a shorter way, with the same checks: `ropewalk.http.protocol.direct_commands`.
 
 Promise:    every error is a problem (RFC 9457) that says whether anything happened.
 Checked by: tests/http/test_edge.py, tests/runtime/test_traces.py, tests/access/test_route_table.py
@@ -44,29 +44,29 @@ from ropewalk.http.authorization import (
     permission_of,
     verified_caller,
 )
-from ropewalk.http.backup_routes import BACKUP_OPERATIONS
 from ropewalk.http.budgets import CLAIM, EXEMPT_PATHS, admit
-from ropewalk.http.cluster_routes import CLUSTER_OPERATIONS
-from ropewalk.http.connections import FastPath
+from ropewalk.http.builtin_routes.backup_routes import BACKUP_OPERATIONS
+from ropewalk.http.builtin_routes.cluster_routes import CLUSTER_OPERATIONS
+from ropewalk.http.builtin_routes.dead_letter_routes import ASIDE_OPERATIONS
+from ropewalk.http.builtin_routes.event_routes import FOLLOWING_OPERATIONS
+from ropewalk.http.builtin_routes.health import Health
+from ropewalk.http.builtin_routes.reader_routes import READER_OPERATIONS
+from ropewalk.http.builtin_routes.split_routes import SPLIT_OPERATIONS
+from ropewalk.http.builtin_routes.swagger_ui import documentation, folder, overview
+from ropewalk.http.builtin_routes.worker_reports import node_health, node_metrics, whole_node_health
 from ropewalk.http.cors import ORIGINS, add_cors_headers, is_allowed, preflight_response
 from ropewalk.http.cross_site import cross_site_problem
-from ropewalk.http.dead_letter_routes import ASIDE_OPERATIONS
-from ropewalk.http.direct_commands import CommandHandler, DirectRoute, QueryHandler
-from ropewalk.http.event_routes import FOLLOWING_OPERATIONS
-from ropewalk.http.guarded_requests import admitted_at_once, answer_while_permitted, guarded_fast_path
-from ropewalk.http.health import Health
 from ropewalk.http.limits import UNCOUNTED_BYTES
 from ropewalk.http.long_polls import LONG_POLLS, LongPolls
 from ropewalk.http.openapi import Document, openapi
 from ropewalk.http.problems import ERROR_RESPONSE, MEDIA_TYPE, Problem, no_such_path, problem_response
+from ropewalk.http.protocol.connections import FastPath
+from ropewalk.http.protocol.direct_commands import CommandHandler, DirectRoute, QueryHandler
+from ropewalk.http.protocol.guarded_requests import admitted_at_once, answer_while_permitted, guarded_fast_path
 from ropewalk.http.public_urls import BELOW, public_url_of, service_link
-from ropewalk.http.reader_routes import READER_OPERATIONS
 from ropewalk.http.requests import CLOSING, check_query, header, json_response
 from ropewalk.http.responses import ASKS, send_response
-from ropewalk.http.split_routes import SPLIT_OPERATIONS
-from ropewalk.http.swagger_ui import documentation, folder, overview
 from ropewalk.http.typed_routes import typed_operations
-from ropewalk.http.worker_reports import node_health, node_metrics, whole_node_health
 from ropewalk.net.disconnects import CALLER
 from ropewalk.observability.exception_log import is_reported
 from ropewalk.observability.metrics import access_refused

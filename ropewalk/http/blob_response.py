@@ -24,8 +24,8 @@ from starlette.types import Receive, Scope, Send
 
 from ropewalk.errors import Damaged, RopewalkError
 from ropewalk.http.disconnect import unless_disconnected
+from ropewalk.http.protocol.zero_copy import TURN_BYTES, ZERO_COPY
 from ropewalk.http.ranges import ByteRange
-from ropewalk.http.zero_copy import TURN_BYTES, ZERO_COPY
 from ropewalk.storage.blobs.port import BlobReader, BlobRef
 
 LOG = logging.getLogger("ropewalk")

@@ -3,7 +3,7 @@
     LEND = LIBRARY.command("/books/{book}/lend", "Lend a book", Lend, answer=Loan)
 
     replace(service, operations=operations_of([LEND]))      served and documented over HTTP
-    async with connect(at) as client:                       called locally or at a URL: `ropewalk.http.client`
+    async with connect(at) as client:                       called locally or at a URL: `ropewalk.http.clients.client`
         loan = await client.ask(LEND, Lend("moby-dick", "ada"))
 
 Fields named in the path come from the path. The others are the query of a GET, or the JSON body of any other method.

@@ -33,6 +33,7 @@ from ropewalk.core.limits import COMMAND_BYTES_MAX, DEADLINE_MAX_S
 from ropewalk.core.text_files import to_utf_8
 from ropewalk.errors import NotAccepted, OutcomeUnknown, RopewalkError
 from ropewalk.http.budgets import EXEMPT_PATHS, admit
+from ropewalk.http.clients.transport import check_url
 from ropewalk.http.disconnect import unless_disconnected
 from ropewalk.http.limits import FORWARDED_BYTES_MAX, FORWARDED_RUNNING_MAX, HELD_BYTES_MAX
 from ropewalk.http.long_polls import LongPolls
@@ -40,7 +41,6 @@ from ropewalk.http.problems import problem_response
 from ropewalk.http.public_urls import headers_to_forward
 from ropewalk.http.requests import deadline_s_of, header, stream_of
 from ropewalk.http.responses import respond
-from ropewalk.http.transport import check_url
 from ropewalk.net.happy_eyeballs import open_connection
 from ropewalk.net.http_client.connection import HttpConnection, Response
 from ropewalk.net.resilience.bulkhead import Bulkhead

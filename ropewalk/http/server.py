@@ -24,10 +24,10 @@ from starlette.types import Receive, Scope, Send
 from ropewalk.core.limits import DEADLINE_MAX_S
 from ropewalk.host.tasks import open_tasks
 from ropewalk.http.application import edge_of
-from ropewalk.http.connections import ConnectionBounds, Connections, FastPath
-from ropewalk.http.direct_commands import DirectRoute
+from ropewalk.http.builtin_routes.worker_reports import reporting_to_workers
+from ropewalk.http.protocol.connections import ConnectionBounds, Connections, FastPath
+from ropewalk.http.protocol.direct_commands import DirectRoute
 from ropewalk.http.public_urls import parse_public_url
-from ropewalk.http.worker_reports import reporting_to_workers
 from ropewalk.net.acceptor import Acceptor
 from ropewalk.net.listener import open_listener
 from ropewalk.runtime.node import Node

@@ -30,9 +30,9 @@ from ropewalk.core.site_messages import having_seen, refusal_in
 from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import InvalidResult, OutcomeUnknown, Rejected, RopewalkError, Unseen
 from ropewalk.http.authorization import check_permission
-from ropewalk.http.direct_commands import CommandHandler
 from ropewalk.http.endpoints import CallOptions, Endpoint, operations_of
 from ropewalk.http.json_bodies import body_decoder
+from ropewalk.http.protocol.direct_commands import CommandHandler
 from ropewalk.http.requests import EARLIER_ID, parse_bounded_int
 from ropewalk.http.router import Router
 from ropewalk.http.submission import checked_reply, submit_requests
@@ -97,7 +97,7 @@ def typed_operations(service: Service) -> Iterator[Operation]:
 
 
 def _command_handler(operation: Operation, endpoint: Endpoint[Any, Any], types: Types) -> CommandHandler:
-    """Return a command's handler with its steps for `ropewalk.http.direct_commands`."""
+    """Return a command's handler with its steps for `ropewalk.http.protocol.direct_commands`."""
     read = body_decoder(endpoint.body)
     decoder: msgspec.msgpack.Decoder[object] = msgspec.msgpack.Decoder(cast(type, types.reply))
 

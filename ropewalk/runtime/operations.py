@@ -57,7 +57,7 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True):
     - `waits` marks a long poll, which is aborted when the server shuts down.
     - `changes` is true for every method but GET, unless it is turned off.
     - `errors` builds error responses. Without it, and for clients that accept them, errors are RFC 9457 problems.
-    - `at_hand` is a fast path that answers some requests without the handler: see `http/connections.py`.
+    - `at_hand` is a fast path that answers some requests without the handler: see `http/protocol/connections.py`.
     - `refused` is called, with the reason, for each request to its path that is refused before the handler runs.
     - `checks_origin` means that the handler itself decides which `Origin` headers are foreign.
     - `origins` are those whose web pages may call it (CORS), as `ropewalk.http.parse_origin` returns them.

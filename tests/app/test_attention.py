@@ -14,7 +14,7 @@ from ropewalk.coordination.jobs.messages import PauseQueue, PauseSchedule, Retry
 from ropewalk.coordination.sagas import client as sagas
 from ropewalk.coordination.workflows import client as runs
 from ropewalk.errors import NotAccepted
-from ropewalk.http.health import health_of
+from ropewalk.http.builtin_routes.health import health_of
 from ropewalk.runtime.extensions import LEADER_TASK, extend
 from ropewalk.storage.memory import MemoryEngine, MemoryLog
 from ropewalk.testing.virtual_time import virtual_loop

@@ -10,7 +10,7 @@ import pytest
 from ropewalk import App, Refuse
 from ropewalk.app.state_machine.failed_calls import enqueued_in, tombstone_for
 from ropewalk.core.mailbox import Discard, Retry
-from ropewalk.http.dead_letter_routes import listed_aside
+from ropewalk.http.builtin_routes.dead_letter_routes import listed_aside
 from tests.app.test_cancelled_timers import START, billing, letters, load_sample, markers_and_permits, order, run_due
 from tests.console.consoles import consoled
 from tests.console.test_failed_work import act, button

@@ -16,7 +16,7 @@ from ropewalk.app.node.background.field_check import FieldCheck
 from ropewalk.core.event_fields import ReadField, SchemaFields
 from ropewalk.core.limits import READS_BYTES_MAX
 from ropewalk.events.positions import Positions
-from ropewalk.http.event_routes import EventView
+from ropewalk.http.builtin_routes.event_routes import EventView
 from tests.access.secured import secured
 from tests.app.teams import billing_app, orders_app, placed_with, served
 from tests.waiting import until

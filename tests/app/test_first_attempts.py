@@ -21,8 +21,8 @@ from ropewalk import Refuse
 from ropewalk.app.node.client import first_attempts
 from ropewalk.errors import Failed, NotAccepted, OutcomeUnknown, Rejected, RopewalkError
 from ropewalk.host.background_loop import BackgroundLoop
-from ropewalk.http import plain_client, transport
 from ropewalk.http.application import Edge
+from ropewalk.http.clients import plain_client, transport
 from ropewalk.http.problems import problem_response
 from ropewalk.http.responses import AT_ONCE
 from ropewalk.http.server import serving_application

@@ -15,10 +15,10 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse
 
 from ropewalk.host.ports import claim_ports
-from ropewalk.http.connection_pool import ConnectionPool
+from ropewalk.http.clients.connection_pool import ConnectionPool
+from ropewalk.http.clients.transport import HttpRequest, service_at
+from ropewalk.http.clients.worker_identity import WORKER, WorkerId
 from ropewalk.http.server import serving_application
-from ropewalk.http.transport import HttpRequest, service_at
-from ropewalk.http.worker_identity import WORKER, WorkerId
 from ropewalk.net.resilience.deadlines import deadline_in
 from tests import patient_httpx as httpx
 from tests.access.secured import access_folder, bearer, trusting
@@ -58,7 +58,7 @@ def test_threads_reach_the_leaders_over_tls_also_after_a_kill_and_a_split(tmp_pa
     key = (access / "admin.key").read_text().strip()
     monkeypatch.setenv("ROPEWALK_API_KEY", key)
     monkeypatch.setenv("ROPEWALK_CA", str(access / "ca.pem"))
-    monkeypatch.setattr("ropewalk.http.connection_pool._DISCOVERY_S", 0.5)
+    monkeypatch.setattr("ropewalk.http.clients.connection_pool._DISCOVERY_S", 0.5)
 
     def load():
         assert {*threads.map(visit.using(deadline_s=120).call_sync, KEYS)} == {next(rounds)}
@@ -142,7 +142,7 @@ def test_the_search_ends_at_a_proxy_that_passes_the_names_of_changing_workers_on
 
 
 def test_the_search_for_an_absent_worker_is_bounded_and_closed_connections_name_no_worker(monkeypatch):
-    monkeypatch.setattr("ropewalk.http.connection_pool._DISCOVERY_S", 3_600)
+    monkeypatch.setattr("ropewalk.http.clients.connection_pool._DISCOVERY_S", 3_600)
     clients, request = set(), HttpRequest("GET", "/", wait_s=600, worker=WorkerId("node", 1, 2), discovers=True)
 
     async def main():

@@ -11,7 +11,7 @@ from ropewalk import App, Applied, At, Refuse, Service
 from ropewalk.app.node.admin.failed_timers import TimerFilter, failed_timers
 from ropewalk.core.limits import ASIDE_LISTED_MAX
 from ropewalk.http.application import Edge
-from ropewalk.http.dead_letter_routes import Retried, RetryAside, listed_aside, retry_aside
+from ropewalk.http.builtin_routes.dead_letter_routes import Retried, RetryAside, listed_aside, retry_aside
 from ropewalk.runtime.backup import open_backup
 from ropewalk.runtime.partition import purge
 from ropewalk.runtime.repartition import split

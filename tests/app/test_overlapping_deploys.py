@@ -21,7 +21,7 @@ from ropewalk.app.node.local_backend import EmbeddedBackend
 from ropewalk.app.node.preflight.excerpts import NeedsCopy, excerpt_of
 from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.host.tasks import background_tasks, open_tasks
-from ropewalk.http.health import health_of
+from ropewalk.http.builtin_routes.health import health_of
 from ropewalk.runtime.cluster import Placement
 from ropewalk.runtime.cluster.rollout import RESUME_AFTER_S
 from ropewalk.runtime.extensions import extend

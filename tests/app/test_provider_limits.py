@@ -14,7 +14,7 @@ from ropewalk.app.node.background.job_service import kinds_of
 from ropewalk.coordination.jobs import running_jobs
 from ropewalk.coordination.jobs.messages import Poll
 from ropewalk.errors import Failed
-from ropewalk.http.client import ServiceClient
+from ropewalk.http.clients.client import ServiceClient
 from ropewalk.http.problems import Problem
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop

@@ -18,7 +18,7 @@ from ropewalk.coordination.jobs.messages import RetryJobs
 from ropewalk.coordination.workflows.client import retry
 from ropewalk.coordination.workflows.replay import WorkflowUsageError
 from ropewalk.errors import Failed, Rejected
-from ropewalk.http.dead_letter_routes import RetryAside, retry_aside
+from ropewalk.http.builtin_routes.dead_letter_routes import RetryAside, retry_aside
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
 from tests.app.test_deploys import taking

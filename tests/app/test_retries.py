@@ -10,7 +10,7 @@ import pytest
 from ropewalk.app.node import local_backend
 from ropewalk.app.node.client import remote
 from ropewalk.errors import NotAccepted, OutcomeUnknown, RopewalkError
-from ropewalk.http.transport import HttpRequest, error_of
+from ropewalk.http.clients.transport import HttpRequest, error_of
 from ropewalk.net.resilience.client import Client
 from ropewalk.net.resilience.outcomes import ForeignAnswer
 from ropewalk.testing.virtual_time import run_virtual

@@ -14,7 +14,7 @@ from ropewalk.coordination.sagas.routes import SHOW, START, NewSaga, SagaId
 from ropewalk.coordination.sagas.state import State
 from ropewalk.coordination.sagas.worker import working
 from ropewalk.host.tasks import open_tasks
-from ropewalk.http.client import connect
+from ropewalk.http.clients.client import connect
 from tests import patient_httpx as httpx
 from tests.events.webhooks.receiver import Receiver, receiving
 

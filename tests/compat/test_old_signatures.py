@@ -8,7 +8,7 @@ from ropewalk.app.inline_worker import InlineWorker
 
 from ropewalk import App, open_engine, open_node
 from ropewalk.app import inline_worker
-from ropewalk.http.connections import BufferedBody
+from ropewalk.http.protocol.connections import BufferedBody
 from ropewalk.runtime.cluster.purge import Purger
 from ropewalk.testing.simulation.stream_failover import FailoverSimulation
 from tests.runtime.test_handles import COUNTERS, Add

@@ -12,7 +12,7 @@ from ropewalk.coordination.locks.client import connected
 from ropewalk.coordination.locks.service import coordination
 from ropewalk.events import subscriptions
 from ropewalk.events.subscriptions import following
-from ropewalk.http import transport
+from ropewalk.http.clients import transport
 from ropewalk.http.server import serving
 from tests.events.test_subscriptions import counting, sales, sell_all, wait_until_counted
 from tests.relay import relaying

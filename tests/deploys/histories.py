@@ -22,9 +22,9 @@ from ropewalk.app.node.preflight.jobs import unended_runs
 from ropewalk.app.state_machine.deploys import migrations
 from ropewalk.coordination.jobs.worker import running_jobs
 from ropewalk.errors import NotAccepted, Rejected, RopewalkError
-from ropewalk.http import transport
 from ropewalk.http.application import Edge
-from ropewalk.http.health import health_of
+from ropewalk.http.builtin_routes.health import health_of
+from ropewalk.http.clients import transport
 from ropewalk.runtime.backup import open_backup
 from ropewalk.runtime.restore import restore
 from ropewalk.storage.memory import MemoryEngine

@@ -18,8 +18,8 @@ from ropewalk.core.mailbox import READERS
 from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.events.subscriptions import following
 from ropewalk.events.webhooks.messages import RemoveEndpoint, SwitchEndpoint
+from ropewalk.http.builtin_routes.event_routes import COMMIT, CommitCursor
 from ropewalk.http.endpoints import CallOptions
-from ropewalk.http.event_routes import COMMIT, CommitCursor
 from ropewalk.http.server import serving
 from ropewalk.runtime import repartition
 from ropewalk.runtime.backup import open_backup

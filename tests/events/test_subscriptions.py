@@ -27,8 +27,8 @@ from ropewalk.events.subscriptions import (
     with_follower,
     with_subscriber,
 )
-from ropewalk.http.client import connect
-from ropewalk.http.event_routes import EventView
+from ropewalk.http.builtin_routes.event_routes import EventView
+from ropewalk.http.clients.client import connect
 from ropewalk.http.server import serving
 from ropewalk.observability.metrics import REGISTRY
 from ropewalk.observability.traces import TRACER

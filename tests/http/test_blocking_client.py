@@ -9,7 +9,7 @@ import pytest
 
 from examples.library import ADD_BOOKS, GET_BOOK, LEND, LIST_BOOKS, Catalogue, GetBook, LendBook, ListBooks, library
 from ropewalk.errors import OutcomeUnknown, Rejected
-from ropewalk.http.blocking_client import BlockingClient
+from ropewalk.http.clients.blocking_client import BlockingClient
 from ropewalk.http.problems import Problem
 from tests.runtime.served import client_of
 

@@ -16,7 +16,7 @@ FEATURES = (
     "ropewalk.core.mailbox",
     "ropewalk.core.site_messages",
     "ropewalk.events",
-    "ropewalk.http.zero_copy",
+    "ropewalk.http.protocol.zero_copy",
     "ropewalk.replication",
     "ropewalk.runtime.extensions",
     "ropewalk.runtime.partition.inbox",

@@ -11,7 +11,7 @@ from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 
 from ropewalk import open_engine, open_node
-from ropewalk.http.connections import ConnectionBounds, Connections
+from ropewalk.http.protocol.connections import ConnectionBounds, Connections
 from ropewalk.http.responses import AT_ONCE
 from ropewalk.http.server import serving, serving_application
 from ropewalk.runtime.node import Node

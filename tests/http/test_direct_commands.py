@@ -14,8 +14,8 @@ from starlette.types import Receive, Scope, Send
 from ropewalk import App, Applied, Entry, Refuse, Service, open_engine, open_node
 from ropewalk.errors import Rejected
 from ropewalk.http.application import Edge
-from ropewalk.http.direct_commands import DirectCommands, DirectRequest
 from ropewalk.http.problems import Problem
+from ropewalk.http.protocol.direct_commands import DirectCommands, DirectRequest
 from ropewalk.http.requests import request_id_for, request_id_of, with_body
 from ropewalk.http.server import serving_application
 from ropewalk.observability.rpc_metrics import RPC_COUNTS

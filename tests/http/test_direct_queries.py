@@ -16,9 +16,10 @@ from ropewalk.app.callables.registry import APP_CODE
 from ropewalk.app.node.spanning_queries.queries import _SpanningQuery
 from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import Rejected
-from ropewalk.http import application, direct_requests
+from ropewalk.http import application
 from ropewalk.http.budgets import BUDGETS, Budgets
-from ropewalk.http.direct_commands import DirectCommands, DirectRequest
+from ropewalk.http.protocol import direct_requests
+from ropewalk.http.protocol.direct_commands import DirectCommands, DirectRequest
 from ropewalk.http.server import serving_application
 from ropewalk.net.resilience.outcomes import Unreachable
 from ropewalk.observability.span_recorder import Sampler

@@ -12,7 +12,7 @@ from ropewalk.core.codec import checksum
 from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.http.application import document_of
-from ropewalk.http.client import ServiceClient, connect
+from ropewalk.http.clients.client import ServiceClient, connect
 from ropewalk.http.endpoints import CallOptions, Endpoint, operation_of, operations_of
 from ropewalk.http.problems import Problem, not_found
 from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from ropewalk.core import event_feed
-from ropewalk.http import event_routes as following
+from ropewalk.http.builtin_routes import event_routes as following
 from ropewalk.runtime.node import Node
 from tests import patient_httpx as httpx
 from tests.runtime.served import client_of, problem

@@ -17,8 +17,8 @@ from ropewalk.coordination.transactions.client import transact
 from ropewalk.core.chain import Position
 from ropewalk.errors import NotAccepted, OutcomeUnknown
 from ropewalk.host.capacity import disk_warnings
+from ropewalk.http.builtin_routes.health import Health, health_of
 from ropewalk.http.companions import with_companions
-from ropewalk.http.health import Health, health_of
 from ropewalk.http.server import serving
 from ropewalk.storage.engine import Storage
 from ropewalk.storage.memory import MemoryEngine, MemoryLog

@@ -8,10 +8,10 @@ import httpx
 import pytest
 
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
-from ropewalk.http.httpx_clients import WITHOUT_KEY
-from ropewalk.http.plain_client import PlainClient, is_plain
-from ropewalk.http.portable_client import PortableClient
-from ropewalk.http.transport import HttpRequest, HttpTarget
+from ropewalk.http.clients.httpx_clients import WITHOUT_KEY
+from ropewalk.http.clients.plain_client import PlainClient, is_plain
+from ropewalk.http.clients.portable_client import PortableClient
+from ropewalk.http.clients.transport import HttpRequest, HttpTarget
 from ropewalk.net.resilience.deadlines import deadline_in
 
 OK = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok"

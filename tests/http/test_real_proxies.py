@@ -12,7 +12,7 @@ import pytest
 from starlette.responses import Response
 
 from ropewalk.host.ports import claim_ports
-from ropewalk.http.connections import ConnectionBounds
+from ropewalk.http.protocol.connections import ConnectionBounds
 from ropewalk.http.server import serving_application
 from tests import patient_httpx as httpx
 from tests.access.secured import bearer

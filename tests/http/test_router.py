@@ -30,7 +30,7 @@ from ropewalk.core.codec import encode_message
 from ropewalk.core.refusals import Refused
 from ropewalk.errors import Rejected, RopewalkError
 from ropewalk.http.application import document_of
-from ropewalk.http.client import ServiceClient, connect
+from ropewalk.http.clients.client import ServiceClient, connect
 from ropewalk.http.endpoints import CallOptions, operation_of, operations_of
 from ropewalk.http.problems import Problem
 from ropewalk.http.router import EncodedRouter, Router, after_number

@@ -11,7 +11,7 @@ from starlette.types import Message
 from ropewalk import open_engine, open_node
 from ropewalk.errors import Rejected
 from ropewalk.http.application import Edge
-from ropewalk.http.request_cycle import RequestCycle
+from ropewalk.http.protocol.request_cycle import RequestCycle
 from ropewalk.http.server import serving
 from ropewalk.net.listener import open_listener
 from tests import patient_httpx as httpx

@@ -17,8 +17,8 @@ from ropewalk.coordination.sagas.worker import working
 from ropewalk.errors import Rejected
 from ropewalk.events.subscriptions import following
 from ropewalk.http.application import SharedEdge, edge_of
+from ropewalk.http.clients.transport import call, open_client
 from ropewalk.http.server import serving
-from ropewalk.http.transport import call, open_client
 from ropewalk.runtime.node import Node, open_nodes
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.workloads.travel_services import Stock, Trip, travel

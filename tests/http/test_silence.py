@@ -9,9 +9,9 @@ import pytest
 
 from ropewalk import open_engine, open_node
 from ropewalk.errors import OutcomeUnknown
-from ropewalk.http import transport as over_http
+from ropewalk.http.clients import transport as over_http
+from ropewalk.http.clients.transport import HttpRequest, HttpTarget, call, keys, open_client, service_at
 from ropewalk.http.server import serving
-from ropewalk.http.transport import HttpRequest, HttpTarget, call, keys, open_client, service_at
 from ropewalk.net.resilience.deadlines import deadline_in
 from tests import patient_httpx as httpx
 from tests.relay import Relay, relaying
@@ -78,7 +78,7 @@ def test_what_can_not_be_repeated_is_sent_once_and_over_no_connection_that_was_i
                 await add(service, within_s=0.3)
             assert await add(service) == 2
             relay.fall_silent()
-            monkeypatch.setattr("ropewalk.http.connection_pool._TRUSTED_S", 0.0)
+            monkeypatch.setattr("ropewalk.http.clients.connection_pool._TRUSTED_S", 0.0)
             assert await add(service) == 3
 
     asyncio.run(main())

@@ -14,10 +14,10 @@ import pytest
 import uvloop
 
 from ropewalk.access import AccessFolder
-from ropewalk.http.connections import ConnectionBounds
+from ropewalk.http.protocol.connections import ConnectionBounds
+from ropewalk.http.protocol.zero_copy import ZERO_COPY
 from ropewalk.http.public_urls import public_url_of
 from ropewalk.http.server import serving_application
-from ropewalk.http.zero_copy import ZERO_COPY
 from tests.access.secured import access_folder, trusting
 
 CONTENT = os.urandom(2_000_000)

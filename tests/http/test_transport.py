@@ -12,9 +12,9 @@ import pytest
 from ropewalk import open_engine, open_node
 from ropewalk.core.limits import DEADLINE_MAX_S
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected, RopewalkError
+from ropewalk.http.clients.transport import HttpRequest, HttpTarget, call, error_of, open_client, service_at
 from ropewalk.http.problems import Problem
 from ropewalk.http.server import serving
-from ropewalk.http.transport import HttpRequest, HttpTarget, call, error_of, open_client, service_at
 from ropewalk.net.resilience.client import Client
 from ropewalk.net.resilience.deadlines import Deadline, deadline_in
 from ropewalk.net.resilience.outcomes import ForeignAnswer, HealthSignal, Unreachable, sign_of

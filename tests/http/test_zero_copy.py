@@ -14,10 +14,10 @@ from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
 from ropewalk.errors import Damaged
-from ropewalk.http import zero_copy
-from ropewalk.http.connections import ConnectionBounds
+from ropewalk.http.protocol import zero_copy
+from ropewalk.http.protocol.connections import ConnectionBounds
+from ropewalk.http.protocol.zero_copy import ZERO_COPY, FileResponsePlan
 from ropewalk.http.server import serving_application
-from ropewalk.http.zero_copy import ZERO_COPY, FileResponsePlan
 
 CONTENT = os.urandom(1_048_576) * 8
 """More than the kernel keeps of a connection that nobody reads."""

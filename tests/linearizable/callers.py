@@ -13,7 +13,7 @@ from itertools import count
 from typing import NamedTuple
 
 from ropewalk.errors import NotAccepted, OutcomeUnknown
-from ropewalk.http.transport import HttpRequest
+from ropewalk.http.clients.transport import HttpRequest
 from ropewalk.net.resilience.deadlines import deadline_in
 from ropewalk.testing.checkers.linearizability import Broken, Holds, Operation, check_linearizable
 from tests.linearizable import counters

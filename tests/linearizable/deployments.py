@@ -6,7 +6,7 @@ import signal
 
 from ropewalk.cli.launch.launcher import node_engine
 from ropewalk.host.ports import claim_ports
-from ropewalk.http.transport import HttpRequest, service_at
+from ropewalk.http.clients.transport import HttpRequest, service_at
 from ropewalk.storage.nats.local_servers import LocalServers, Ports
 from tests.cli.running import ROOT
 from tests.linearizable.callers import patiently, respond, send

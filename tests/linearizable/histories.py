@@ -6,7 +6,7 @@ import time
 from contextlib import AsyncExitStack
 from random import Random
 
-from ropewalk.http.transport import HttpRequest, service_at
+from ropewalk.http.clients.transport import HttpRequest, service_at
 from tests.linearizable.callers import IDS, Callers, patiently, send
 from tests.linearizable.counters import app
 from tests.linearizable.deployments import PARTITIONS, Nodes, Optimistic, Workers

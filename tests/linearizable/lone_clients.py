@@ -8,7 +8,7 @@ from functools import partial
 
 import pytest
 
-from ropewalk.http.transport import FirstAttempt
+from ropewalk.http.clients.transport import FirstAttempt
 from tests.linearizable import counters
 
 

@@ -14,7 +14,7 @@ import uvloop
 
 from ropewalk import open_engine, open_node
 from ropewalk.access import AccessFolder
-from ropewalk.http.connections import ConnectionBounds, Connections
+from ropewalk.http.protocol.connections import ConnectionBounds, Connections
 from ropewalk.http.server import accepting, serving
 from ropewalk.net.acceptor import ACCEPTS_MAX, Acceptor
 from ropewalk.net.listener import open_listener, reserve_port

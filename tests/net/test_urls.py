@@ -6,7 +6,7 @@ from collections.abc import Callable
 import pytest
 
 from ropewalk.errors import Rejected
-from ropewalk.http.transport import check_url
+from ropewalk.http.clients.transport import check_url
 from ropewalk.net.mqtt.subscriber import MqttServer
 from ropewalk.net.urls import without_password
 from ropewalk.storage.caches.urls import open_cache

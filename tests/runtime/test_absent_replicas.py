@@ -11,7 +11,7 @@ from ropewalk.core.codec import decode_value, encode_message
 from ropewalk.errors import Damaged, NotAccepted, OutcomeUnknown
 from ropewalk.host.tasks import background_tasks, open_tasks
 from ropewalk.http.application import Edge
-from ropewalk.http.health import health_of
+from ropewalk.http.builtin_routes.health import health_of
 from ropewalk.runtime import Placement
 from ropewalk.runtime.backup import open_backup
 from ropewalk.runtime.cluster.pins import LEASE_S, RemotePin

@@ -18,8 +18,8 @@ from ropewalk.core.keyed_state.state import StoredTable
 from ropewalk.core.machine import Batch, Outcome, Request
 from ropewalk.errors import Failed, NotAccepted, OutcomeUnknown
 from ropewalk.http.application import Edge
-from ropewalk.http.dead_letter_routes import Retried, RetryAside, retry_aside
-from ropewalk.http.health import health_of
+from ropewalk.http.builtin_routes.dead_letter_routes import Retried, RetryAside, retry_aside
+from ropewalk.http.builtin_routes.health import health_of
 from ropewalk.runtime.node import Node
 from ropewalk.runtime.partition.calls import Bounds
 from ropewalk.runtime.partition.local import lead

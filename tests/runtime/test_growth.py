@@ -12,7 +12,7 @@ from ropewalk.app.node.local_backend import EmbeddedBackend
 from ropewalk.core.partitioning import count_of
 from ropewalk.errors import Damaged, NotAccepted, Rejected
 from ropewalk.host.tasks import open_tasks
-from ropewalk.http.health import health_of
+from ropewalk.http.builtin_routes.health import health_of
 from ropewalk.runtime import Placement
 from ropewalk.runtime.node import open_nodes
 from ropewalk.runtime.rpc_server import INSPECTIONS

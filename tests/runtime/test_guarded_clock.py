@@ -10,7 +10,7 @@ import pytest
 
 from ropewalk import Applied, At, Entry, Service, open_node
 from ropewalk.host import system
-from ropewalk.http.health import health_of
+from ropewalk.http.builtin_routes.health import health_of
 from ropewalk.runtime.guarded_clock import WAIT_MAX_S, GuardedClock, guarded
 from ropewalk.runtime.node import Node
 from ropewalk.storage.shared_memory import SharedMemory

@@ -14,7 +14,7 @@ from prometheus_client import generate_latest
 from ropewalk import open_node
 from ropewalk.coordination.locks.client import Coordination, connected
 from ropewalk.coordination.locks.service import coordination
-from ropewalk.http.health import health_of
+from ropewalk.http.builtin_routes.health import health_of
 from ropewalk.observability.metrics import REGISTRY
 from ropewalk.runtime.monotonic_clock import SteadyClock
 from ropewalk.storage.memory import MemoryEngine

@@ -8,7 +8,7 @@ import pytest
 
 from ropewalk import Applied, Service, open_node
 from ropewalk.errors import Rejected
-from ropewalk.http.health import health_of
+from ropewalk.http.builtin_routes.health import health_of
 from ropewalk.observability.metrics import REGISTRY
 from ropewalk.runtime import keep_request_ids
 from ropewalk.runtime.cluster.replica_comparison import ReplicaComparer

@@ -15,7 +15,7 @@ from ropewalk.coordination.workflows.client import start, wait_workflow
 from ropewalk.core.mailbox import Note, Rewind
 from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.events.webhooks.service import with_webhooks
-from ropewalk.http.health import health_of
+from ropewalk.http.builtin_routes.health import health_of
 from ropewalk.replication.sites.service import at_site, with_sites
 from ropewalk.runtime.node import Node
 from ropewalk.runtime.rewind import Ahead, rewind

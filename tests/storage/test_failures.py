@@ -18,7 +18,7 @@ from ropewalk.core.chain import Position
 from ropewalk.core.machine import Saved
 from ropewalk.core.partition import Partition
 from ropewalk.errors import Damaged, NotAccepted, OutcomeUnknown, Rejected
-from ropewalk.http.health import health_of
+from ropewalk.http.builtin_routes.health import health_of
 from ropewalk.runtime.partition.checkpoints import Checkpoints
 from ropewalk.storage.engine import Storage
 from ropewalk.storage.files import FileSegmentStore, FileSnapshots

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from ropewalk.app.callables.calls.topic_handlers import TopicSource
     from ropewalk.app.callables.workflows import Workflow
     from ropewalk.coordination.jobs.schedules import Schedule
-    from ropewalk.http.httpx_clients import ClientCredentials
+    from ropewalk.http.clients.httpx_clients import ClientCredentials
     from ropewalk.runtime.node import Node
 
 JOB_BACKEND: Final[ContextVar[tuple["Registry", Backend | None] | None]] = ContextVar("ropewalk_job", default=None)

@@ -153,7 +153,7 @@ class EmbeddedBackend:
 
     async def is_ready(self) -> bool:
         """Return whether the node's `/health` would be 200, from any event loop."""
-        from ropewalk.http.health import is_serving
+        from ropewalk.http.builtin_routes.health import is_serving
 
         if asyncio.get_running_loop() is not self._loop:
             self._check_process()

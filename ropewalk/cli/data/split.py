@@ -29,7 +29,7 @@ from ropewalk.core.mailbox import EVENTS
 from ropewalk.core.partitioning import log_name
 from ropewalk.errors import RopewalkError, reason_of, sentence
 from ropewalk.host.folders import sync_path
-from ropewalk.http.health import Health, health_of
+from ropewalk.http.builtin_routes.health import Health, health_of
 from ropewalk.runtime.handles import ServiceHandle
 from ropewalk.runtime.node import Node, open_node
 from ropewalk.runtime.online_split import SplitRequest

@@ -16,7 +16,7 @@ from ropewalk.cli.launch.serve import access_option, listening
 from ropewalk.cli_toolkit.options import stacked
 from ropewalk.cli_toolkit.terminal import open_console, say
 from ropewalk.host.open_files import raise_open_files
-from ropewalk.http.connections import ConnectionBounds
+from ropewalk.http.protocol.connections import ConnectionBounds
 from ropewalk.net.security.access_folder import AccessFolder
 from ropewalk.net.urls import without_password
 

@@ -36,8 +36,8 @@ from ropewalk.core.placement import ServiceSize
 from ropewalk.host.open_files import raise_open_files
 from ropewalk.http.application import takes
 from ropewalk.http.budgets import Budgets
-from ropewalk.http.connections import ConnectionBounds
 from ropewalk.http.limits import IDLE_S
+from ropewalk.http.protocol.connections import ConnectionBounds
 from ropewalk.net.listener import open_listener
 from ropewalk.net.urls import without_password
 from ropewalk.observability.logs import TextFormatter

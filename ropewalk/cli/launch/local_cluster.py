@@ -20,7 +20,7 @@ from ropewalk.cli.launch.supervisor import run_once
 from ropewalk.core.placement import REPLICAS
 from ropewalk.errors import NotAccepted
 from ropewalk.host.tasks import background_tasks
-from ropewalk.http.httpx_clients import async_http_client
+from ropewalk.http.clients.httpx_clients import async_http_client
 
 T = TypeVar("T")
 

@@ -32,7 +32,7 @@ from ropewalk.cli.launch.supervisor import Running
 from ropewalk.cli_toolkit.options import SecretText, stacked
 from ropewalk.cli_toolkit.terminal import open_console, reporting, say
 from ropewalk.host.ports import claim_port, claim_ports
-from ropewalk.http.httpx_clients import API_KEY_VARIABLE, WITHOUT_KEY, async_http_client
+from ropewalk.http.clients.httpx_clients import API_KEY_VARIABLE, WITHOUT_KEY, async_http_client
 from ropewalk.net.security.access_files import is_access_secret
 from ropewalk.net.security.access_folder import AccessFolder
 from ropewalk.storage.cache_budget import resolve_cache_mb

@@ -61,7 +61,7 @@ from ropewalk.errors import Failed, NotAccepted, OutcomeUnknown, Rejected, descr
 from ropewalk.host.linger import Linger
 from ropewalk.host.retry_loops import RetryLoop
 from ropewalk.host.tasks import background_tasks, is_set_within
-from ropewalk.http.client import WAIT_S, Reachable, ServiceClient, connect
+from ropewalk.http.clients.client import WAIT_S, Reachable, ServiceClient, connect
 from ropewalk.http.problems import Problem, blames_content
 from ropewalk.observability.function_meters import FunctionMeter, FunctionMeters
 from ropewalk.observability.sentry_scopes import attempt_scope

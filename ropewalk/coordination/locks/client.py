@@ -25,7 +25,7 @@ from ropewalk.coordination.locks.requests import Change
 from ropewalk.coordination.locks.state import space_of
 from ropewalk.coordination.locks.watches import paged, watch
 from ropewalk.errors import Rejected
-from ropewalk.http.client import EndpointCaller, Reachable, connect
+from ropewalk.http.clients.client import EndpointCaller, Reachable, connect
 
 __all__ = ["Coordination", "Lease", "Session", "SessionLost", "connected", "lock"]
 

@@ -31,7 +31,7 @@ from ropewalk.coordination.locks.routes import ACQUIRE, END_SESSION, KEEP_ALIVE,
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.host.retry_loops import retry
 from ropewalk.host.tasks import background_tasks
-from ropewalk.http.client import EndpointCaller
+from ropewalk.http.clients.client import EndpointCaller
 from ropewalk.http.endpoints import Endpoint
 from ropewalk.http.problems import Problem
 

@@ -28,7 +28,7 @@ from ropewalk.coordination.locks.routes import (
 )
 from ropewalk.errors import NotAccepted, OutcomeUnknown
 from ropewalk.host.retry_loops import RetryLoop
-from ropewalk.http.client import WAIT_S, EndpointCaller
+from ropewalk.http.clients.client import WAIT_S, EndpointCaller
 from ropewalk.http.endpoints import Endpoint
 from ropewalk.http.problems import Problem
 

@@ -25,7 +25,7 @@ from ropewalk.coordination.sagas.routes import ANSWER, FIND, Answering
 from ropewalk.coordination.sagas.task_batches import ANSWER_ALL, FIND_ALL, TaskAnswer
 from ropewalk.core.limits import DEADLINE_DEFAULT_S
 from ropewalk.errors import Rejected
-from ropewalk.http.client import ServiceClient
+from ropewalk.http.clients.client import ServiceClient
 from ropewalk.http.endpoints import Endpoint
 from ropewalk.http.request_coalescing import CoalescingRule, RequestCoalescer
 from ropewalk.observability.traces import has_span

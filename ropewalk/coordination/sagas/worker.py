@@ -39,7 +39,7 @@ from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected, described
 from ropewalk.host.retry_loops import RetryLoop
 from ropewalk.host.signals import cancelled_by, unhandled
 from ropewalk.host.tasks import background_tasks
-from ropewalk.http.client import Reachable, ServiceClient, connect
+from ropewalk.http.clients.client import Reachable, ServiceClient, connect
 from ropewalk.observability.traces import continued
 
 Handler = Callable[[TaskView], Awaitable[object]]

@@ -35,7 +35,7 @@ from ropewalk.core.partitioning import partition_of
 from ropewalk.errors import Failed, NotAccepted, Rejected, described
 from ropewalk.host.retry_loops import retry
 from ropewalk.host.tasks import Tasks, open_tasks
-from ropewalk.http.client import WAIT_S, ServiceClient
+from ropewalk.http.clients.client import WAIT_S, ServiceClient
 from ropewalk.http.companions import companion_of
 from ropewalk.http.endpoints import CallOptions, Endpoint
 from ropewalk.http.problems import bad_request

@@ -28,9 +28,9 @@ from ropewalk.events.kafka.topic import KafkaTopic
 from ropewalk.events.merge import Horizons, TimeMerge
 from ropewalk.host.retry_loops import RetryLoop
 from ropewalk.host.tasks import open_tasks
-from ropewalk.http.client import WAIT_S
+from ropewalk.http.builtin_routes.event_routes import DECLARED_KINDS, publisher_of
+from ropewalk.http.clients.client import WAIT_S
 from ropewalk.http.companions import at_each_site
-from ropewalk.http.event_routes import DECLARED_KINDS, publisher_of
 from ropewalk.observability.metrics import SubscriberMetrics
 from ropewalk.observability.traces import told_headers
 from ropewalk.runtime.event_feeds import for_each_partition, is_interleaved, read_ends

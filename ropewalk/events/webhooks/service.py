@@ -21,8 +21,8 @@ from ropewalk.events.webhooks.messages import Command, ForgetSecret, ForgetUploa
 from ropewalk.events.webhooks.routes import webhook_operations
 from ropewalk.events.webhooks.sources import COMPANION_KINDS
 from ropewalk.host.system import now_ns, random_below
+from ropewalk.http.builtin_routes.event_routes import DECLARED_KINDS
 from ropewalk.http.companions import at_each_site
-from ropewalk.http.event_routes import DECLARED_KINDS
 from ropewalk.net.http_client.client import HttpSender
 from ropewalk.net.http_client.sender import Sender
 from ropewalk.runtime.extensions import INTERNAL_EVENTS, extend

@@ -18,8 +18,8 @@ from ropewalk.core.event_feed import NumberedEvent
 from ropewalk.core.limits import DEADLINE_MAX_S
 from ropewalk.core.machine import Event
 from ropewalk.errors import Rejected
+from ropewalk.http.builtin_routes.event_routes import find_partition
 from ropewalk.http.endpoints import CallOptions, Endpoint
-from ropewalk.http.event_routes import find_partition
 from ropewalk.http.requests import parse_uint
 from ropewalk.http.router import Router
 from ropewalk.replication.caches.limits import SUBJECTS_READ_MAX

@@ -30,9 +30,9 @@ from ropewalk.core.limits import DEADLINE_DEFAULT_S
 from ropewalk.errors import Rejected, RopewalkError
 from ropewalk.host.tasks import background_tasks, is_set_within, open_tasks
 from ropewalk.http.application import METRICS, Application, health_response
-from ropewalk.http.connections import ConnectionBounds
 from ropewalk.http.endpoints import operation_of
 from ropewalk.http.problems import problem_response
+from ropewalk.http.protocol.connections import ConnectionBounds
 from ropewalk.http.requests import deadline_s_of
 from ropewalk.http.responses import respond
 from ropewalk.http.reverse_proxy import ForwardedRequest, Forwarder, ReverseProxy, forwarding, passed_back, target_of
@@ -122,7 +122,7 @@ class EdgeNode:
         self._passing_on.close()
 
     def at_hand(self, target: bytes, headers: Headers) -> bytes | None:
-        """Answer a GET from the in-process cache, or return None. See `http/connections.py` for the format."""
+        """Answer a GET from the in-process cache, or return None. `http.protocol.connections` has the format."""
         path, _, query = target.partition(b"?")
         prefix = "" if self._guard is None else _cache_prefix(self._guard, headers, query)
         if prefix is None or (self._guard is not None and self._guard.identify_at_once(headers) is None):

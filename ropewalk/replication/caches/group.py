@@ -33,9 +33,9 @@ from ropewalk.core.attention import Finding
 from ropewalk.core.codec import checksum
 from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.host.tasks import background_tasks
+from ropewalk.http.clients.transport import check_url
 from ropewalk.http.endpoints import CallOptions, Endpoint
 from ropewalk.http.router import Router
-from ropewalk.http.transport import check_url
 from ropewalk.net.gossip.limits import NAME_BYTES_MAX
 from ropewalk.net.gossip.messages import Member
 from ropewalk.net.gossip.udp import Members, gossiping

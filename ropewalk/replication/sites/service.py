@@ -30,8 +30,8 @@ from ropewalk.core.machine import Machine
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import Rejected
 from ropewalk.host.tasks import background_tasks
-from ropewalk.http.httpx_clients import CA_VARIABLE, WITHOUT_KEY
-from ropewalk.http.transport import HttpRequest, HttpTarget, check_url, service_at
+from ropewalk.http.clients.httpx_clients import CA_VARIABLE, WITHOUT_KEY
+from ropewalk.http.clients.transport import HttpRequest, HttpTarget, check_url, service_at
 from ropewalk.net.resilience.deadlines import deadline_in
 from ropewalk.net.security.access_folder import AccessFolder
 from ropewalk.net.security.certificates import Credentials

@@ -120,7 +120,7 @@ class SegmentsAtHand:
     def answer(
         self, target: bytes, headers: Sequence[tuple[bytes, bytes]], *, is_linked: Callable[[str], bool] | None = None
     ) -> FileResponsePlan | None:
-        """Return a fast-path response to a GET, or None: see `ropewalk.http.connections.FastPath`.
+        """Return a fast-path response to a GET, or None: see `ropewalk.http.protocol.connections.FastPath`.
 
         For a request with a signed link, `is_linked` tells whether the link is valid for a title.
         """

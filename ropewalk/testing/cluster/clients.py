@@ -21,7 +21,7 @@ import msgspec
 
 from ropewalk.core.machine import Request
 from ropewalk.errors import NotAccepted, OutcomeUnknown
-from ropewalk.http.httpx_clients import async_http_client
+from ropewalk.http.clients.httpx_clients import async_http_client
 from ropewalk.net.rpc import RpcTransport
 from ropewalk.runtime.handles import Answers, ReadAnswer
 from ropewalk.runtime.remote_partition import RemotePartition

@@ -33,7 +33,7 @@ from ropewalk.core.machine import NO_ID, Batch, Request
 from ropewalk.errors import NotAccepted, OutcomeUnknown, invariant
 from ropewalk.host.retry_loops import retry
 from ropewalk.host.tasks import background_tasks, is_set_within
-from ropewalk.http.client import ServiceClient
+from ropewalk.http.clients.client import ServiceClient
 from ropewalk.testing.simulation.harness import Activity, Harness, Process
 from ropewalk.testing.verdict import Passed, Violation
 from ropewalk.testing.virtual_time import virtual_loop

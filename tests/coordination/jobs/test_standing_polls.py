@@ -15,7 +15,7 @@ from ropewalk.coordination.jobs.standing_polls import STANDING_POLL, StandingPol
 from ropewalk.errors import Rejected
 from ropewalk.host.tasks import background_tasks, open_tasks
 from ropewalk.http import serving
-from ropewalk.http.client import connect
+from ropewalk.http.clients.client import connect
 from ropewalk.http.endpoints import CallOptions
 from ropewalk.runtime.extensions import extend
 from ropewalk.runtime.placed_partition import replica_of

@@ -14,7 +14,7 @@ from ropewalk.coordination.locks.handlers import applied
 from ropewalk.coordination.locks.messages import EndSession, Kind
 from ropewalk.coordination.locks.routes import ACQUIRE, KEEP_ALIVE, OFFERS
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
-from ropewalk.http.client import EndpointCaller, connect
+from ropewalk.http.clients.client import EndpointCaller, connect
 from ropewalk.http.endpoints import CallOptions, Endpoint
 from ropewalk.http.problems import Problem
 from ropewalk.runtime.node import Node

@@ -13,7 +13,7 @@ from ropewalk.coordination.sagas.routes import LIST, RETRY, SHOW, START, Choice,
 from ropewalk.coordination.sagas.state import State
 from ropewalk.coordination.sagas.versions import Rules
 from ropewalk.http.application import document_of
-from ropewalk.http.client import connect
+from ropewalk.http.clients.client import connect
 from ropewalk.http.problems import Problem
 from ropewalk.http.server import serving
 from ropewalk.runtime.node import Node, open_node

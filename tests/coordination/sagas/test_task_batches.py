@@ -17,7 +17,7 @@ from ropewalk.coordination.sagas.task_batches import ANSWER_ALL, TaskAnswer, Tas
 from ropewalk.coordination.sagas.task_client import TaskClient
 from ropewalk.coordination.sagas.worker import working
 from ropewalk.errors import NotAccepted, Rejected
-from ropewalk.http.client import connect
+from ropewalk.http.clients.client import connect
 from ropewalk.http.server import serving
 from ropewalk.runtime.node import open_node
 from ropewalk.storage.memory import MemoryEngine

@@ -16,7 +16,7 @@ from ropewalk.coordination.sagas.client import take, wait_saga
 from ropewalk.coordination.sagas.messages import TaskView
 from ropewalk.coordination.sagas.state import State
 from ropewalk.coordination.sagas.worker import working
-from ropewalk.http import transport
+from ropewalk.http.clients import transport
 from ropewalk.http.server import serving
 from ropewalk.runtime.node import Node, open_node
 from ropewalk.storage.memory import MemoryEngine

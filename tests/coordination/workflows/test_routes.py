@@ -10,7 +10,7 @@ from ropewalk.coordination.workflows.client import wait_workflow
 from ropewalk.coordination.workflows.routes import LIST, SHOW, Choice, RunId
 from ropewalk.coordination.workflows.state import State
 from ropewalk.http.application import document_of
-from ropewalk.http.client import connect
+from ropewalk.http.clients.client import connect
 from ropewalk.http.server import serving
 from ropewalk.storage.memory import MemoryEngine
 from tests import patient_httpx as httpx

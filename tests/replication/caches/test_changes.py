@@ -7,7 +7,7 @@ import pytest
 
 from ropewalk import open_engine, open_node
 from ropewalk.core.limits import EVENTS_KEPT
-from ropewalk.http.client import ServiceClient, connect
+from ropewalk.http.clients.client import ServiceClient, connect
 from ropewalk.http.problems import Problem
 from ropewalk.replication.caches.changes import GetChanges, News, changes_offer, mark_of, text_of
 from ropewalk.storage.change_log import Mark

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from ropewalk import open_node
 from ropewalk.errors import Damaged, NotAccepted, Rejected
-from ropewalk.http.health import health_of
+from ropewalk.http.builtin_routes.health import health_of
 from ropewalk.runtime.archive.archiver import Archiver
 from ropewalk.runtime.archive.audit import audit_timeline
 from ropewalk.runtime.archive.recovery import plan_recovery

@@ -21,7 +21,7 @@ from ropewalk.core.chain import START, Position
 from ropewalk.errors import Damaged, NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.host.ports import claim_ports
 from ropewalk.host.retry_loops import retry
-from ropewalk.http.health import health_of
+from ropewalk.http.builtin_routes.health import health_of
 from ropewalk.runtime.partition.recovery import has_records_after
 from ropewalk.storage.log import Log, LogFull, Trimmed
 from ropewalk.storage.nats.capacity import Capacity

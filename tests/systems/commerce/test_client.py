@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from ropewalk.http.client import ServiceClient, connect
+from ropewalk.http.clients.client import ServiceClient, connect
 from ropewalk.http.problems import Problem
 from ropewalk.systems.commerce import client as shop
 from ropewalk.systems.commerce.service import commerce

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from ropewalk.http.client import connect
+from ropewalk.http.clients.client import connect
 from ropewalk.systems.logistics import client as logistics
 from ropewalk.systems.logistics.service import logistics_with
 from tests.runtime.served import client_of

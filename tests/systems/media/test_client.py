@@ -3,7 +3,7 @@
 import asyncio
 from pathlib import Path
 
-from ropewalk.http.client import connect
+from ropewalk.http.clients.client import connect
 from ropewalk.systems.media import client as media
 from tests.systems.media.serving import SEGMENT, open_media, publish
 

@@ -13,7 +13,7 @@ from pathlib import Path
 from ropewalk.app.callables.calls.event_handlers import EventSource
 from ropewalk.app.errors import AppUsageError
 from ropewalk.errors import NotAccepted
-from ropewalk.http.httpx_clients import ApiKey, ClientCredentials
+from ropewalk.http.clients.httpx_clients import ApiKey, ClientCredentials
 
 
 def source_credentials(

@@ -17,7 +17,7 @@ from ropewalk.console.formatting import number, pluralize
 from ropewalk.console.markup import link
 from ropewalk.console.pages.request import is_number
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected, sentence
-from ropewalk.http.dead_letter_routes import DiscardAside, RetryAside, discard_aside, retry_aside
+from ropewalk.http.builtin_routes.dead_letter_routes import DiscardAside, RetryAside, discard_aside, retry_aside
 from ropewalk.runtime.node import Node
 
 _BATCH: Final = 500

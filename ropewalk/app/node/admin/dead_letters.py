@@ -17,7 +17,7 @@ from ropewalk.app.database.transactions import queue
 from ropewalk.app.state_machine.failed_calls import Term
 from ropewalk.app.state_machine.machine import AppMachine
 from ropewalk.errors import NotAccepted, OutcomeUnknown
-from ropewalk.http.dead_letter_routes import QUEUED_LETTERS, QueuedLetters
+from ropewalk.http.builtin_routes.dead_letter_routes import QUEUED_LETTERS, QueuedLetters
 from ropewalk.runtime.inspections import Inspection
 from ropewalk.runtime.node import Node
 from ropewalk.runtime.partition.local import LocalPartition

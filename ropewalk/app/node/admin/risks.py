@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 from ropewalk.app.callables.registry import Registry
 from ropewalk.app.database.edition import EDITION
-from ropewalk.http.httpx_clients import API_KEY_VARIABLE, FROM_ENVIRONMENT
+from ropewalk.http.clients.httpx_clients import API_KEY_VARIABLE, FROM_ENVIRONMENT
 from ropewalk.runtime.risks import Risk
 
 

@@ -29,9 +29,9 @@ from ropewalk.errors import NotAccepted
 from ropewalk.events.messages import Ends, ReceivedEvent
 from ropewalk.events.subscriptions import Subscription
 from ropewalk.host.tasks import open_tasks
-from ropewalk.http.client import ServiceClient
-from ropewalk.http.event_routes import EventView, Feeds
-from ropewalk.http.httpx_clients import FROM_ENVIRONMENT
+from ropewalk.http.builtin_routes.event_routes import EventView, Feeds
+from ropewalk.http.clients.client import ServiceClient
+from ropewalk.http.clients.httpx_clients import FROM_ENVIRONMENT
 from ropewalk.runtime.cluster.purge import PATIENCE_S
 from ropewalk.runtime.handles import PartitionHandle
 from ropewalk.runtime.inspections import Inspection

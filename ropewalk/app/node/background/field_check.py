@@ -25,7 +25,7 @@ from ropewalk.coordination.jobs.messages import RELEASE_BYTES
 from ropewalk.core.attention import Finding
 from ropewalk.core.event_fields import JsonSchema, ReadField, Reads, SchemaFields
 from ropewalk.events.positions import MarkKey, Marks
-from ropewalk.http.event_routes import EventView
+from ropewalk.http.builtin_routes.event_routes import EventView
 
 _DECLARED: Final = "declared"
 """The mark of a field that the source's schema has had: with its stored name, the kind and the path."""

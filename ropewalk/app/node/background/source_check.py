@@ -24,8 +24,8 @@ from ropewalk.errors import Rejected, RopewalkError
 from ropewalk.events.anchors import has_anchor
 from ropewalk.events.commits import CursorCommitter
 from ropewalk.events.positions import Positions, read_positions, store_marks
-from ropewalk.http.client import ServiceClient
-from ropewalk.http.event_routes import EventView, Feeds
+from ropewalk.http.builtin_routes.event_routes import EventView, Feeds
+from ropewalk.http.clients.client import ServiceClient
 from ropewalk.runtime.handles import PartitionHandle
 
 LOG: Final = logging.getLogger("ropewalk")

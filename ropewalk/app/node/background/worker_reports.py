@@ -16,7 +16,7 @@ from ropewalk.app.callables.registry import APP_CODE, Registry
 from ropewalk.app.state_machine.deploys.release_name import name_release
 from ropewalk.errors import RopewalkError
 from ropewalk.host.tasks import background_tasks
-from ropewalk.http.client import ServiceClient, connect
+from ropewalk.http.clients.client import ServiceClient, connect
 from ropewalk.http.endpoints import CallOptions
 from ropewalk.http.router import Router
 from ropewalk.observability.error_groups import ErrorGroup, FunctionKey, add_group

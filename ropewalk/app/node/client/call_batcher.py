@@ -42,10 +42,10 @@ from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected, RopewalkError
 from ropewalk.host.handoff import Handed, Handoff
 from ropewalk.host.linger import Linger
 from ropewalk.host.tasks import Tasks
+from ropewalk.http.clients.transport import TARGET_SILENT_S, FirstAttempt, HttpRequest, error_of
+from ropewalk.http.clients.worker_identity import WORKER
 from ropewalk.http.problems import REFUSAL, Problem
 from ropewalk.http.request_coalescing import DEADLINE_LEAST_S, GATHER_S
-from ropewalk.http.transport import TARGET_SILENT_S, FirstAttempt, HttpRequest, error_of
-from ropewalk.http.worker_identity import WORKER
 from ropewalk.net.resilience.client import Client
 from ropewalk.net.resilience.deadlines import Deadline
 from ropewalk.net.resilience.outcomes import ForeignAnswer

@@ -23,7 +23,7 @@ from ropewalk.app.callables.jobs import ResultCall
 from ropewalk.app.node.client.call_batcher import Answer, CallBatcher, RemoteCall, refusal_in
 from ropewalk.app.node.client.call_requests import reply_in, request_of
 from ropewalk.errors import Rejected
-from ropewalk.http.transport import FirstAttempt, HttpTarget, error_of
+from ropewalk.http.clients.transport import FirstAttempt, HttpTarget, error_of
 from ropewalk.net.http_client.connection import Response
 from ropewalk.net.resilience.limits import LAST_MOMENT_S
 from ropewalk.runtime.operations import TOKEN

@@ -3,7 +3,7 @@
 The response to a batch says which partitions its process leads. As in Kafka's clients, the map is a cache: an error
 removes an entry, and later responses correct it. A call that goes to the wrong process is only forwarded.
 
-Only a busy client looks for workers, since that takes several connections for each (`http.connection_pool`).
+Only a busy client looks for workers, since that takes several connections for each (`http.clients.connection_pool`).
 
 Callers' threads read the map and count calls without a lock. A race can only misroute a call, or delay a refresh.
 
@@ -20,8 +20,8 @@ import httpx
 from ropewalk.app.node.serving.call_batch_routes import CallOutcomes
 from ropewalk.core.partitioning import Partitioning
 from ropewalk.host.background_loop import thread_safe_clock
-from ropewalk.http.connection_pool import ConnectionPool
-from ropewalk.http.worker_identity import WorkerId
+from ropewalk.http.clients.connection_pool import ConnectionPool
+from ropewalk.http.clients.worker_identity import WorkerId
 
 _BUSY_CALLS: Final = 200
 _BUSY_S: Final = 30.0

@@ -22,9 +22,9 @@ from ropewalk.app.node.client.call_batcher import refusal_in
 from ropewalk.app.node.live.event_stream import EVENT_STREAM
 from ropewalk.app.node.serving.url_arguments import ALL_AS_JSON
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
-from ropewalk.http.httpx_clients import ClientCredentials, async_http_client, tls_mismatch
+from ropewalk.http.clients.httpx_clients import ClientCredentials, async_http_client, tls_mismatch
+from ropewalk.http.clients.transport import Answered, error_of
 from ropewalk.http.problems import MEDIA_TYPE, Problem
-from ropewalk.http.transport import Answered, error_of
 from ropewalk.net.resilience.outcomes import ForeignAnswer
 from ropewalk.net.urls import without_password
 from ropewalk.runtime.operations import STAMP

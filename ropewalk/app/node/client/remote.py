@@ -1,6 +1,6 @@
 """An app that runs elsewhere: its calls over HTTP, from any thread, event loop or forked process.
 
-Requests run in a background thread, which starts with the first call, on the client of `ropewalk.http.transport`.
+Requests run in a background thread, which starts with the first call, on the client of `http.clients.transport`.
 Concurrent commands and queries share requests (`client.call_batcher`), and so do concurrent starts of one job.
 A call that comes alone makes its own first attempt (`client.first_attempts`).
 
@@ -42,10 +42,10 @@ from ropewalk.core.limits import DEADLINE_DEFAULT_S
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected, RopewalkError, sentence
 from ropewalk.host.background_loop import BackgroundLoop
 from ropewalk.host.tasks import open_tasks
-from ropewalk.http.httpx_clients import FROM_ENVIRONMENT, ClientCredentials
+from ropewalk.http.clients.httpx_clients import FROM_ENVIRONMENT, ClientCredentials
+from ropewalk.http.clients.transport import TARGET_SILENT_S, HttpRequest, check_url, open_pooled_client
 from ropewalk.http.problems import Problem
 from ropewalk.http.request_coalescing import CoalescingRule, RequestCoalescer
-from ropewalk.http.transport import TARGET_SILENT_S, HttpRequest, check_url, open_pooled_client
 from ropewalk.net.resilience.client import Client
 from ropewalk.net.resilience.outcomes import ForeignAnswer
 from ropewalk.net.resilience.retries import Idempotency

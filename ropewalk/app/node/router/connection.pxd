@@ -1,7 +1,7 @@
 cimport cython
 
 from ropewalk.app.node.router cimport links
-from ropewalk.http cimport connections
+from ropewalk.http.protocol cimport connections
 
 @cython.final
 cdef class _SharedParser:

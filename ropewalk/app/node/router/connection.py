@@ -33,10 +33,10 @@ from ropewalk.app.node.router.frames import (
     encode_error,
 )
 from ropewalk.errors import NotAccepted, RopewalkError
-from ropewalk.http import connections
-from ropewalk.http.connections import parser_for
 from ropewalk.http.limits import UNCOUNTED_BYTES
-from ropewalk.http.request_cycle import STATUS_LINES, RequestCycle, ResponseState
+from ropewalk.http.protocol import connections
+from ropewalk.http.protocol.connections import parser_for
+from ropewalk.http.protocol.request_cycle import STATUS_LINES, RequestCycle, ResponseState
 
 _CLOSE: Final = b"\r\nconnection: close"
 _CONTINUE: Final = STATUS_LINES[100]

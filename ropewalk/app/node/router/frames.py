@@ -22,8 +22,8 @@ from ropewalk.app.database.key_placement.routing import RoutingRule
 from ropewalk.core.partitioning import Partitioning
 from ropewalk.errors import RopewalkError
 from ropewalk.http.problems import problem_response
+from ropewalk.http.protocol.request_cycle import STATUS_LINES
 from ropewalk.http.public_urls import PublicUrl
-from ropewalk.http.request_cycle import STATUS_LINES
 from ropewalk.net.security.access_folder import AccessFolder
 
 PREFACE: Final = b"\0ropewalk-link/1 "

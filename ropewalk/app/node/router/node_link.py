@@ -28,11 +28,11 @@ from ropewalk.app.node.router.frames import (
 )
 from ropewalk.errors import NotAccepted
 from ropewalk.http.authorization import CERTIFICATE, RECEIVED
-from ropewalk.http.connections import BufferedBody, Connections
-from ropewalk.http.direct_commands import UNUSUAL_HEADERS, DirectRequest
 from ropewalk.http.long_polls import LONG_POLLS, LongPolls
+from ropewalk.http.protocol.connections import BufferedBody, Connections
+from ropewalk.http.protocol.direct_commands import UNUSUAL_HEADERS, DirectRequest
+from ropewalk.http.protocol.request_cycle import STATUS_LINES, BackPressure, RequestCycle
 from ropewalk.http.public_urls import CONFIGURED
-from ropewalk.http.request_cycle import STATUS_LINES, BackPressure, RequestCycle
 from ropewalk.net.disconnects import ClientConnection
 
 _HEARTBEAT_TICKS: Final = 2

@@ -36,7 +36,7 @@ from ropewalk.app.node.router.frames import (
 from ropewalk.app.node.router.node_link import RouterLink
 from ropewalk.app.node.serving.routes import path_of
 from ropewalk.core.partitioning import count_of
-from ropewalk.http.connections import ConnectionBounds, Connections
+from ropewalk.http.protocol.connections import ConnectionBounds, Connections
 from ropewalk.http.server import accepting, listening_url, node_connections
 from ropewalk.net.listener import open_listener
 from ropewalk.net.unix_sockets import short_address

@@ -26,10 +26,10 @@ from ropewalk.app.node.router.frames import PREFACE, TICK_S, link_credentials
 from ropewalk.app.node.router.links import LinkTable, NodeLink
 from ropewalk.errors import Rejected, reason_of
 from ropewalk.host.tasks import background_tasks
-from ropewalk.http.connections import ConnectionBounds, Connections
+from ropewalk.http.clients.transport import check_url
+from ropewalk.http.protocol.connections import ConnectionBounds, Connections
 from ropewalk.http.public_urls import parse_public_url
 from ropewalk.http.server import accepting, listening_url
-from ropewalk.http.transport import check_url
 from ropewalk.net.happy_eyeballs import open_connection
 from ropewalk.net.listener import open_listener
 from ropewalk.net.security.access_folder import AccessFolder

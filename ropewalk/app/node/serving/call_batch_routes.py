@@ -36,6 +36,7 @@ from ropewalk.errors import OutcomeUnknown, Rejected, RopewalkError
 from ropewalk.host.tasks import is_set_within
 from ropewalk.http.authorization import count_batch, verified_caller
 from ropewalk.http.budgets import hold_bytes
+from ropewalk.http.clients.worker_identity import WORKER, worker_header
 from ropewalk.http.limits import UNCOUNTED_BYTES
 from ropewalk.http.problems import ERROR_RESPONSE, bad_request
 from ropewalk.http.requests import (
@@ -48,7 +49,6 @@ from ropewalk.http.requests import (
     priority_of,
     request_id_for,
 )
-from ropewalk.http.worker_identity import WORKER, worker_header
 from ropewalk.net.disconnects import CALLER
 from ropewalk.observability.traces import traces_all
 from ropewalk.runtime.dispatch import Dispatch, Outcomes

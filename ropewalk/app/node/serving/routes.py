@@ -41,9 +41,9 @@ from ropewalk.app.node.serving.url_arguments import ALL_AS_JSON, arguments_in_ur
 from ropewalk.core.machine import NO_ID
 from ropewalk.errors import RopewalkError
 from ropewalk.http.authorization import verified_caller
-from ropewalk.http.direct_commands import CommandHandler, QueryHandler
 from ropewalk.http.openapi import JsonSchema
 from ropewalk.http.problems import REFUSAL, Problem, problem_response
+from ropewalk.http.protocol.direct_commands import CommandHandler, QueryHandler
 from ropewalk.http.requests import EARLIER_ID, body_of, deadline_s_of, key_of, level_of, priority_of, request_id_of
 from ropewalk.http.responses import whole_response
 from ropewalk.runtime.handles import ServiceHandle

@@ -34,7 +34,7 @@ from ropewalk.console.markup import Markup
 from ropewalk.errors import Bug, NotAccepted, Rejected
 from ropewalk.host.ports import claim_ports
 from ropewalk.host.tasks import Tasks, open_tasks
-from ropewalk.http.httpx_clients import async_http_client
+from ropewalk.http.clients.httpx_clients import async_http_client
 from ropewalk.http.server import serving_application
 from ropewalk.runtime.operations import Operation
 

@@ -23,7 +23,7 @@ from ropewalk.core.chain import START
 from ropewalk.core.machine import Request
 from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import Failed, NotAccepted, OutcomeUnknown
-from ropewalk.http.httpx_clients import async_http_client
+from ropewalk.http.clients.httpx_clients import async_http_client
 from ropewalk.http.problems import INTERNAL_ERROR, REFUSAL
 from ropewalk.net.rpc import RpcTransport
 from ropewalk.net.security.access_folder import AccessFolder

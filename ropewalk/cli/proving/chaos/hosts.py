@@ -26,7 +26,7 @@ from ropewalk.cli.proving.chaos.access import TrialAccess
 from ropewalk.errors import NotAccepted
 from ropewalk.host.ports import claim_ports
 from ropewalk.host.system import end_with_parent
-from ropewalk.http.httpx_clients import async_http_client
+from ropewalk.http.clients.httpx_clients import async_http_client
 from ropewalk.storage.nats.local_servers import LocalServers, Ports
 from ropewalk.testing.cluster.clients import Callers
 from ropewalk.testing.cluster.clock_skew import ClockFile

@@ -23,7 +23,7 @@ from ropewalk.cli.launch.processes import stop_signal
 from ropewalk.cli.launch.supervisor import Running
 from ropewalk.cli_toolkit.registry import INSTALLED, LazyTable, load_part
 from ropewalk.host.ports import claim_ports
-from ropewalk.http.httpx_clients import async_http_client
+from ropewalk.http.clients.httpx_clients import async_http_client
 from ropewalk.testing.cluster.delay_proxy import slow_link
 from ropewalk.testing.cluster.sites import SiteProcesses
 from ropewalk.testing.verdict import Passed, Violation

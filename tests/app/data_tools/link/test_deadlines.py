@@ -11,8 +11,8 @@ from ropewalk.app.data_tools.link.start_checks import local_links
 from ropewalk.app.database.transactions.seeds import time_of
 from ropewalk.app.node.background import link_progress
 from ropewalk.coordination.workflows.messages import Answer, GetRun, ReportOvertaken, View
+from ropewalk.http.builtin_routes.dead_letter_routes import RetryAside, retry_aside
 from ropewalk.http.companions import ask_as
-from ropewalk.http.dead_letter_routes import RetryAside, retry_aside
 from ropewalk.storage.memory import MemoryEngine
 from tests.waiting import until
 

@@ -17,7 +17,7 @@ from ropewalk.coordination.jobs.worker import running_jobs
 from ropewalk.errors import NotAccepted, OutcomeUnknown
 from ropewalk.host.ports import claim_ports
 from ropewalk.http.application import Edge
-from ropewalk.http.health import health_of
+from ropewalk.http.builtin_routes.health import health_of
 from ropewalk.http.server import serving_application
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.storage.shared_memory import SharedMemory

@@ -17,7 +17,7 @@ from ropewalk.coordination.jobs.worker import running_jobs
 from ropewalk.coordination.workflows.flow import STEP, Step
 from ropewalk.coordination.workflows.limits import ACTIVATION_TRIES
 from ropewalk.errors import NotAccepted, Rejected
-from ropewalk.http.client import ServiceClient
+from ropewalk.http.clients.client import ServiceClient
 from ropewalk.http.problems import Problem
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop

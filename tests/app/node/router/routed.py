@@ -12,7 +12,7 @@ from ropewalk import App, Refuse, open_engine
 from ropewalk.access import AccessFolder, open_guarded_nodes
 from ropewalk.app.node.router.node_server import serving_with_links
 from ropewalk.app.node.router.server import open_router
-from ropewalk.http.connections import ConnectionBounds
+from ropewalk.http.protocol.connections import ConnectionBounds
 from ropewalk.runtime.operations import Operation
 from tests.http.test_connections import connected
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from ropewalk import open_engine
 from ropewalk.app.database.store.schema import RESTORE_ID
-from ropewalk.http.dead_letter_routes import RetryAside, retry_aside
+from ropewalk.http.builtin_routes.dead_letter_routes import RetryAside, retry_aside
 from ropewalk.runtime.restore import read_backup, restore
 from tests import patient_httpx as httpx
 from tests.app.data_tools.sql.conftest import Target

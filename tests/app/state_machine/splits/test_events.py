@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from ropewalk import App, Applied, Service, open_engine, open_node
 from ropewalk.events import ReceivedEvent, following, open_view
-from ropewalk.http.client import connect
+from ropewalk.http.clients.client import connect
 from ropewalk.http.server import serving
 from ropewalk.replication.caches.changes import Cached, GetChanges, changes_offer
 from ropewalk.runtime.partition.local import LocalPartition

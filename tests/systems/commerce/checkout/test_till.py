@@ -8,7 +8,7 @@ import pytest
 from examples.story.till import Till, open_till
 from ropewalk.coordination.sagas.messages import TaskView
 from ropewalk.errors import NotAccepted
-from ropewalk.http.client import connect
+from ropewalk.http.clients.client import connect
 from ropewalk.systems.commerce.checkout.external_payments import AUTHORISED, CAPTURED, REFUNDED, VOIDED, Charge, Kind
 from ropewalk.systems.payments.service import payments
 from tests.runtime.served import client_of

@@ -16,7 +16,7 @@ from ropewalk.core.keyed import Entry
 from ropewalk.core.limits import EVENTS_READ_MAX
 from ropewalk.events.messages import ReceivedEvent
 from ropewalk.events.subscriptions import heard_all
-from ropewalk.http.client import connect
+from ropewalk.http.clients.client import connect
 from ropewalk.runtime.node import Node
 from ropewalk.systems.logistics.arrivals.estimates import Estimate, Made, Past, Point, estimate, learnt
 from ropewalk.systems.logistics.arrivals.limits import FOLLOWED_MAX

@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from ropewalk import open_engine, open_node
-from ropewalk.http.client import ServiceClient, connect
+from ropewalk.http.clients.client import ServiceClient, connect
 from ropewalk.http.problems import Problem
 from ropewalk.systems.payments import client as bank
 from ropewalk.systems.payments.cards.tokens import card_number, new_key

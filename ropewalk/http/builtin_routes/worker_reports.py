@@ -15,7 +15,7 @@ from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from ropewalk.core.attention import Finding, distinct_entries
-from ropewalk.http.health import Health, WholeHealth, health_of, whole_health_of, with_attention
+from ropewalk.http.builtin_routes.health import Health, WholeHealth, health_of, whole_health_of, with_attention
 from ropewalk.observability.attention import entry_of
 from ropewalk.observability.metrics import REGISTRY
 from ropewalk.runtime.node import Node

@@ -32,8 +32,8 @@ from ropewalk.core.limits import DEADLINE_DEFAULT_S, DEADLINE_MAX_S, KEYS_PAGE_D
 from ropewalk.errors import Failed, NotAccepted, OutcomeUnknown, Rejected, RopewalkError, sentence
 from ropewalk.host.system import random_bytes
 from ropewalk.host.tasks import open_tasks
-from ropewalk.http.connection_pool import ConnectionPool, Http
-from ropewalk.http.httpx_clients import (
+from ropewalk.http.clients.connection_pool import ConnectionPool, Http
+from ropewalk.http.clients.httpx_clients import (
     FROM_ENVIRONMENT,
     ClientCredentials,
     async_http_client,
@@ -41,11 +41,11 @@ from ropewalk.http.httpx_clients import (
     tls_mismatch,
     tls_needed,
 )
-from ropewalk.http.plain_client import PlainClient, is_direct, is_plain
-from ropewalk.http.portable_client import PortableClient
+from ropewalk.http.clients.plain_client import PlainClient, is_direct, is_plain
+from ropewalk.http.clients.portable_client import PortableClient
+from ropewalk.http.clients.worker_identity import WorkerId
 from ropewalk.http.problems import INTERNAL_ERROR, MEDIA_TYPE, REFUSAL, Problem
 from ropewalk.http.typed_routes import members
-from ropewalk.http.worker_identity import WorkerId
 from ropewalk.net.http_client import portable_connection
 from ropewalk.net.http_client.sender import seconds_of
 from ropewalk.net.resilience.client import Client

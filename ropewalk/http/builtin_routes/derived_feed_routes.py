@@ -12,8 +12,7 @@ from typing import Final
 import msgspec
 
 from ropewalk.core.derived_feed import DeriveEvents
-from ropewalk.http.endpoints import CallOptions
-from ropewalk.http.event_routes import (
+from ropewalk.http.builtin_routes.event_routes import (
     COMMIT,
     EVENTS,
     FEEDS,
@@ -29,6 +28,7 @@ from ropewalk.http.event_routes import (
     feed_operations,
     find_partition,
 )
+from ropewalk.http.endpoints import CallOptions
 from ropewalk.http.problems import Problem
 from ropewalk.http.router import Router
 from ropewalk.runtime.derived_feeds import DERIVED_FEED, DerivedFeed

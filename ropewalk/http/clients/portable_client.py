@@ -11,8 +11,8 @@ from typing import Final
 
 import httpx
 
-from ropewalk.http.httpx_clients import ClientCredentials
-from ropewalk.http.plain_client import AGENT, Params, PlainClient, joined_url
+from ropewalk.http.clients.httpx_clients import ClientCredentials
+from ropewalk.http.clients.plain_client import AGENT, Params, PlainClient, joined_url
 from ropewalk.net.http_client.portable_connection import PortableConnection
 
 _TLS_HEADERS: Final = (("User-Agent", AGENT), ("Accept-Encoding", "gzip, deflate"))

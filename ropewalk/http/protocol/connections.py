@@ -8,7 +8,7 @@ An application may have a fast path. Such a request is answered as soon as it is
 response is sent in one write (`ropewalk.http.responses`). Responses that are ready in the same turn of the event loop
 are written together, so a client with many connections is woken once for all of them.
 
-Small commands and queries need no task either, and are submitted in batches (`ropewalk.http.direct_commands`).
+Small commands and queries need no task either, and are submitted in batches (`http.protocol.direct_commands`).
 
 Each connection is idle, receiving a request, or responding. `sweep` checks all of them for timeouts once a second, so
 a request needs no timer of its own.
@@ -46,12 +46,18 @@ from ropewalk.errors import NotAccepted, RopewalkError
 from ropewalk.http import limits
 from ropewalk.http.authorization import CERTIFICATE, RECEIVED
 from ropewalk.http.budgets import BUDGETS, CLAIM, Budgets
-from ropewalk.http.direct_commands import UNUSUAL_HEADERS, DirectCommands, DirectRequest, DirectRoute
 from ropewalk.http.problems import Problem, bad_request, problem_response
+from ropewalk.http.protocol.direct_commands import UNUSUAL_HEADERS, DirectCommands, DirectRequest, DirectRoute
+from ropewalk.http.protocol.request_cycle import (
+    INVALID_IN_VALUE,
+    STATUS_LINES,
+    BackPressure,
+    RequestCycle,
+    ResponseState,
+)
+from ropewalk.http.protocol.zero_copy import EXTENSIONS, FairScheduler, FileResponsePlan, FileSender
 from ropewalk.http.public_urls import CONFIGURED, PublicUrl
-from ropewalk.http.request_cycle import INVALID_IN_VALUE, STATUS_LINES, BackPressure, RequestCycle, ResponseState
 from ropewalk.http.responses import ASKS, AT_ONCE, Headers
-from ropewalk.http.zero_copy import EXTENSIONS, FairScheduler, FileResponsePlan, FileSender
 from ropewalk.net.disconnects import ClientConnection
 from ropewalk.net.security.tls_transport import TlsTransport
 from ropewalk.net.security.trust_store import common_name_of

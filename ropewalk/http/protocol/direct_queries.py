@@ -1,4 +1,4 @@
-"""Queries on the direct path (`ropewalk.http.direct_commands`), by GET and POST.
+"""Queries on the direct path (`ropewalk.http.protocol.direct_commands`), by GET and POST.
 
     the queries that were gathered ──► a batch for each service and terms ──► `ReadDispatch` ──► responses
 
@@ -20,7 +20,8 @@ from starlette.requests import Request as HttpRequest
 from starlette.types import Scope
 
 from ropewalk.http.budgets import Claim, admit, admit_together
-from ropewalk.http.direct_requests import (
+from ropewalk.http.limits import UNCOUNTED_BYTES
+from ropewalk.http.protocol.direct_requests import (
     OK,
     STAMP_HEADER,
     TERM_HEADERS,
@@ -34,7 +35,6 @@ from ropewalk.http.direct_requests import (
     response_template,
     terms_of,
 )
-from ropewalk.http.limits import UNCOUNTED_BYTES
 from ropewalk.runtime.handles import PartitionHandle
 from ropewalk.runtime.read_dispatch import ReadDispatch, ReadOutcomes
 from ropewalk.storage.read_levels import STRONG, ReadLevel

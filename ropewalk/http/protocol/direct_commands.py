@@ -7,7 +7,7 @@ An ASGI request costs a task, a dozen coroutines and several objects, which toge
 itself. Here a batch shares its check of the credential, its admission, its callback and the head of its responses.
 Only a command that must be sent again, after a change of leader or in a split, gets a task. A process that is under
 load and forwards commands gathers them for longer than a turn, so that each RPC carries more. Queries are
-gathered with the commands, and then go to `ropewalk.http.direct_queries`.
+gathered with the commands, and then go to `ropewalk.http.protocol.direct_queries`.
 
 Promise:    the response is the one that the application would send; a declined request has had no effect; one
             request's error is not another's.
@@ -24,8 +24,8 @@ import msgspec
 
 from ropewalk.core.machine import NO_ID, AttributedRequest, Request
 from ropewalk.host.linger import Linger
-from ropewalk.http.direct_queries import query_batches
-from ropewalk.http.direct_requests import (
+from ropewalk.http.protocol.direct_queries import query_batches
+from ropewalk.http.protocol.direct_requests import (
     OK,
     STAMP_HEADER,
     TERM_HEADERS,

@@ -1,7 +1,7 @@
 """A client for one direct HTTP/1.1 connection, with httpx's types and the parser of `net.http_client.connection`.
 
 httpx's own client takes several times as much processor time for a request as a node takes to answer it. It is still
-used for proxies, and for TLS except by `app.connect` (`ropewalk.http.portable_client`).
+used for proxies, and for TLS except by `app.connect` (`ropewalk.http.clients.portable_client`).
 
 Promise:    it sends to the URLs and raises the errors that httpx would.
 Not given:  concurrent requests, streamed bodies, HEAD, cookies without TLS.
@@ -20,7 +20,7 @@ from urllib.request import getproxies
 import httpx
 
 from ropewalk.host.background_loop import thread_safe_clock
-from ropewalk.http.worker_identity import WORKER, WorkerId, worker_in
+from ropewalk.http.clients.worker_identity import WORKER, WorkerId, worker_in
 from ropewalk.net.happy_eyeballs import open_connection
 from ropewalk.net.http_client.connection import HttpConnection, Response
 from ropewalk.net.http_client.portable_connection import PortableConnection

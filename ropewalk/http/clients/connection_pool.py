@@ -22,9 +22,9 @@ from typing import Final, NamedTuple
 import httpx
 
 from ropewalk.host.background_loop import thread_safe_clock
-from ropewalk.http.plain_client import PlainClient
-from ropewalk.http.portable_client import PortableClient
-from ropewalk.http.worker_identity import WORKER, WorkerId, worker_in
+from ropewalk.http.clients.plain_client import PlainClient
+from ropewalk.http.clients.portable_client import PortableClient
+from ropewalk.http.clients.worker_identity import WORKER, WorkerId, worker_in
 
 Http = httpx.AsyncClient | PlainClient
 

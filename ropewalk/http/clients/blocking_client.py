@@ -7,7 +7,7 @@
 Requests run in a background thread, which starts with the first request. All threads of a program may share a client.
 A forked process starts its own thread.
 
-Promise:    endpoints, responses and errors are the same as in `ropewalk.http.client`.
+Promise:    endpoints, responses and errors are the same as in `ropewalk.http.clients.client`.
 Checked by: tests/http/test_blocking_client.py
 """
 
@@ -22,9 +22,9 @@ from ropewalk.core.limits import DEADLINE_DEFAULT_S
 from ropewalk.core.pagination import Page, Paged
 from ropewalk.errors import OutcomeUnknown
 from ropewalk.host.background_loop import BackgroundLoop
-from ropewalk.http.client import ServiceClient, connect
+from ropewalk.http.clients.client import ServiceClient, connect
+from ropewalk.http.clients.httpx_clients import ApiKey
 from ropewalk.http.endpoints import Endpoint
-from ropewalk.http.httpx_clients import ApiKey
 from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority
 from ropewalk.storage.read_levels import STRONG, ReadLevel
 

@@ -22,7 +22,7 @@ from functools import partial
 from typing import Any, Final, Protocol
 
 from ropewalk.errors import Damaged, RopewalkError
-from ropewalk.http.request_cycle import BackPressure, RequestCycle, ResponseState
+from ropewalk.http.protocol.request_cycle import BackPressure, RequestCycle, ResponseState
 
 LOG = logging.getLogger("ropewalk")
 

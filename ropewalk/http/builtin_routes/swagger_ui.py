@@ -111,7 +111,7 @@ def _page(path: str, content: bytes, *, media: str) -> Operation:
 @cache
 def _files_folder() -> Path:
     """Return the build's copy of Swagger UI (tools/build_hook.py), or in an uninstalled tree its original."""
-    if (copy := Path(__file__).with_name("swagger-ui")).is_dir():
+    if (copy := Path(__file__).parents[1] / "swagger-ui").is_dir():
         return copy
     from swagger_ui_bundle import swagger_ui_path
 

@@ -6,8 +6,8 @@
         async for book in client.each(LIST_BOOKS, ListBooks()): ...       the rows of all pages
 
 With several URLs, a request goes to a healthy one, and fails over to another. If an endpoint allows it, concurrent
-calls are coalesced into one request (`ropewalk.http.request_coalescing`). `ropewalk.http.blocking_client` is the same
-client for code without asyncio.
+calls are coalesced into one request (`ropewalk.http.request_coalescing`). `ropewalk.http.clients.blocking_client` is
+the same client for code without asyncio.
 
 Promise:    errors mean the same everywhere; with a `key`, a retry gets the original response.
 Checked by: tests/http/test_endpoints.py
@@ -30,10 +30,10 @@ from ropewalk.core.machine import NO_ID
 from ropewalk.core.pagination import Page, Paged
 from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import NotAccepted, not_text, sentence
+from ropewalk.http.clients.httpx_clients import ApiKey, ClientCredentials
+from ropewalk.http.clients.transport import TARGET_SILENT_S, HttpRequest, HttpTarget, open_client, seeing, service_at
 from ropewalk.http.endpoints import CallOptions, Endpoint
-from ropewalk.http.httpx_clients import ApiKey, ClientCredentials
 from ropewalk.http.request_coalescing import RequestCoalescer
-from ropewalk.http.transport import TARGET_SILENT_S, HttpRequest, HttpTarget, open_client, seeing, service_at
 from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority
 from ropewalk.net.resilience.client import Client
 from ropewalk.net.resilience.deadlines import deadline_in

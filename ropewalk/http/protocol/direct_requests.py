@@ -22,8 +22,8 @@ from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import OutcomeUnknown, RopewalkError
 from ropewalk.http.authorization import RECEIVED, VERIFIED, WHO, WITHHELD
 from ropewalk.http.cross_site import BROWSER_HEADERS
+from ropewalk.http.protocol.request_cycle import INVALID_IN_VALUE
 from ropewalk.http.public_urls import BELOW
-from ropewalk.http.request_cycle import INVALID_IN_VALUE
 from ropewalk.http.requests import deadline_s_of, priority_of
 from ropewalk.net.disconnects import ClientConnection
 from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority

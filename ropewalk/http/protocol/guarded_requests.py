@@ -16,10 +16,10 @@ from starlette.types import Scope, Send
 from ropewalk.core.callers import ANONYMOUS, Permission
 from ropewalk.errors import OutcomeUnknown, RopewalkError
 from ropewalk.http.authorization import RESPONDING, VERIFIED, WITHHELD
-from ropewalk.http.connections import FastPath
 from ropewalk.http.cors import add_cors_headers
-from ropewalk.http.direct_requests import QueryHandler
 from ropewalk.http.problems import problem_response
+from ropewalk.http.protocol.connections import FastPath
+from ropewalk.http.protocol.direct_requests import QueryHandler
 from ropewalk.http.responses import send_response
 from ropewalk.runtime.guard import Guard
 from ropewalk.runtime.operations import IN_HANDLER, Operation
