@@ -45,7 +45,8 @@ _SINCE_0_8: Final = {
     f"ropewalk.{folder.partition('.')[0]}.{entry}": f"ropewalk.{folder}.{entry}"
     for folder, entries in _FOLDERS.items()
     for entry in entries.split()
-}
+} | {"ropewalk.storage.nats.direct_rpc": "ropewalk.net.tcp_rpc"}
+"""Present paths by those of 0.8.0."""
 
 MOVES: Final = {
     f"ropewalk.app.{entry.partition(':')[0]}": f"ropewalk.app.{layer}.{entry.rpartition(':')[2]}"

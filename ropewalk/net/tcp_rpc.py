@@ -1,10 +1,11 @@
-"""Direct TCP connections between a cluster's nodes, for requests that should not wait for a NATS server.
+"""Direct TCP connections between a cluster's nodes, for requests that should not wait for the engine's server.
 
     caller ──── request ────► serving node       one TCP connection for all requests and names
            ◄─── response ────
 
 A NATS server that is syncing a record delays its other traffic. So a node that serves a name also listens on its own
-port. It sends the address and a key over NATS, so only clients with access to NATS can connect.
+port. It sends the address and a key over NATS, so only clients with access to NATS can connect. The PostgreSQL
+engine uses these connections too.
 
 Under access control the connection uses TLS, and each end also proves that it has the group key. The proofs cover the
 listener's certificate, so they are of no use at any other listener.

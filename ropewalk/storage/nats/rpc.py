@@ -1,6 +1,6 @@
 """The RPC transport of a NATS cluster: a partition's leader serves requests on its subject.
 
-A serving node also reports its address for direct connections (`ropewalk.storage.nats.direct_rpc`).
+A serving node also reports its address for direct connections (`ropewalk.net.tcp_rpc`).
 
 Checked by: tests/storage/nats/test_engine.py
 """
@@ -21,8 +21,8 @@ from ropewalk.host.task_groups import LongLivedTaskGroup
 from ropewalk.net.resilience.outcomes import Unreachable
 from ropewalk.net.rpc import GroupKeys, Handler
 from ropewalk.net.rpc_connection import RpcConnection, begin_answer
+from ropewalk.net.tcp_rpc import Address, Listener, PeerConnections, own_host
 from ropewalk.storage.nats.connection import Connection
-from ropewalk.storage.nats.direct_rpc import Address, Listener, PeerConnections, own_host
 
 LOG = logging.getLogger("ropewalk")
 

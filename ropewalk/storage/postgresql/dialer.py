@@ -19,7 +19,7 @@ from ropewalk.errors import RopewalkError
 from ropewalk.host.io_timeouts import IoTimeout
 from ropewalk.host.task_groups import LongLivedTaskGroup
 from ropewalk.net.rpc import Blocked
-from ropewalk.storage.nats.direct_rpc import Address, Line, Listener, open_line
+from ropewalk.net.tcp_rpc import Address, Line, Listener, open_line
 from ropewalk.storage.postgresql.connections import Connections
 from ropewalk.storage.postgresql.notifications import Notifications
 from ropewalk.storage.postgresql.relay import Relay

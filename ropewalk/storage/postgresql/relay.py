@@ -32,8 +32,8 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from ropewalk.errors import RopewalkError
 from ropewalk.host.io_timeouts import IoTimeout
+from ropewalk.net.tcp_rpc import Address, Line, Listener
 from ropewalk.observability.rpc_metrics import RPC_COUNTS
-from ropewalk.storage.nats.direct_rpc import Address, Line, Listener
 from ropewalk.storage.postgresql.connections import Connections
 from ropewalk.storage.postgresql.notifications import Batch, Notifications
 from ropewalk.storage.postgresql.session import LIVE

@@ -28,7 +28,7 @@ from ropewalk.host.task_groups import LongLivedTaskGroup
 from ropewalk.net.resilience.outcomes import Unreachable
 from ropewalk.net.rpc import Blocked, GroupKeys, Handler
 from ropewalk.net.rpc_connection import RpcConnection, begin_answer
-from ropewalk.storage.nats.direct_rpc import Address, Begin, Line, Listener, open_line, own_host
+from ropewalk.net.tcp_rpc import Address, Begin, Line, Listener, open_line, own_host
 from ropewalk.storage.postgresql.connections import Connection, Connections, answered
 from ropewalk.storage.postgresql.dialer import FallbackDialer
 from ropewalk.storage.postgresql.notifications import Notifications

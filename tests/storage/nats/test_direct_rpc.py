@@ -10,9 +10,9 @@ import pytest
 
 from ropewalk.errors import NotAccepted, OutcomeUnknown
 from ropewalk.host.ports import claim_ports
+from ropewalk.net import tcp_rpc
 from ropewalk.net.rpc import DirectRpcTransport
-from ropewalk.storage.nats import direct_rpc
-from ropewalk.storage.nats.direct_rpc import Address, Answered, Listener, PeerConnections, open_line, own_host
+from ropewalk.net.tcp_rpc import Address, Answered, Listener, PeerConnections, open_line, own_host
 from ropewalk.storage.nats.engine import NatsEngine
 from ropewalk.storage.nats.local_servers import LocalServers
 from tests.waiting import Wait, until
@@ -23,7 +23,7 @@ HERE = "127.0.0.1"
 @pytest.fixture(autouse=True)
 def _is_patient(monkeypatch: pytest.MonkeyPatch) -> None:
     """Give both ends time to greet each other, however busy the machine is."""
-    monkeypatch.setattr(direct_rpc, "_GREETING_S", 60.0)
+    monkeypatch.setattr(tcp_rpc, "_GREETING_S", 60.0)
 
 
 @asynccontextmanager
@@ -149,7 +149,7 @@ def test_a_frame_that_is_too_long_ends_the_connection(monkeypatch: pytest.Monkey
     async def main() -> None:
         async with listening() as (_, address):
             line = await open_line(address)
-            monkeypatch.setattr(direct_rpc, "_FRAME_BYTES_MAX", 100)
+            monkeypatch.setattr(tcp_rpc, "_FRAME_BYTES_MAX", 100)
             with pytest.raises(OutcomeUnknown, match="was lost"):
                 await line.ask("echo", bytes(200), deadline_s=60)
 

@@ -27,13 +27,13 @@ from ropewalk.host.ports import claim_ports
 from ropewalk.net.resilience.outcomes import Unreachable
 from ropewalk.net.rpc import Blocked
 from ropewalk.net.security.certificates import AUTHORITY_FILE, KEY_FILE, create_certificates
+from ropewalk.net.tcp_rpc import Address
 from ropewalk.net.urls import without_password
 from ropewalk.runtime.node import Node
 from ropewalk.runtime.restore import restore
 from ropewalk.storage.backup_format import End, Head, Part, PartitionAt, Records
 from ropewalk.storage.engine import Engine, Storage
 from ropewalk.storage.log import SharedLog
-from ropewalk.storage.nats.direct_rpc import Address
 from ropewalk.storage.postgresql import connections, log, rpc
 from ropewalk.storage.postgresql.rpc import Reachability
 from ropewalk.storage.urls import folder_of, open_engine

@@ -17,8 +17,8 @@ from ropewalk.errors import NotAccepted, OutcomeUnknown
 from ropewalk.net.disconnects import CALLER
 from ropewalk.net.resilience.outcomes import Unreachable
 from ropewalk.net.rpc import Blocked
+from ropewalk.net.tcp_rpc import Address
 from ropewalk.observability.rpc_metrics import RPC_COUNTS
-from ropewalk.storage.nats.direct_rpc import Address
 from ropewalk.storage.postgresql.relay import channel_of
 from ropewalk.storage.postgresql.tunnel import WINDOW_PACKETS, Tunnel
 from ropewalk.storage.urls import open_engine
@@ -33,7 +33,7 @@ ANSWERING = "ropewalk_relayed.answering"
 @pytest.fixture(autouse=True)
 def _is_patient(monkeypatch):
     """Keep a pause of the machine from ending a handshake, a session or a diagnosis."""
-    monkeypatch.setattr("ropewalk.storage.nats.direct_rpc._GREETING_S", 15.0)
+    monkeypatch.setattr("ropewalk.net.tcp_rpc._GREETING_S", 15.0)
     for name in "relay._GREETING_S", "session._SILENT_S", "dialer._DRAIN_S", "rpc._QUERY_S", "rpc._RUNNING_S":
         monkeypatch.setattr(f"ropewalk.storage.postgresql.{name}", 10.0)
 
