@@ -1,6 +1,8 @@
-"""The folders that moved after 0.7.0 keep their old paths: for imports, and in stored values."""
+"""The folders and modules that moved keep their old paths: for imports, and in stored values and pickles."""
 
 import importlib
+import inspect
+import pickle
 import pkgutil
 import subprocess
 import sys
@@ -14,6 +16,9 @@ from ropewalk.app import Page
 from ropewalk.app.database.evolution.stamps import modules_of
 from ropewalk.app.database.rows.codec import RowCodec
 from ropewalk.app.database.rows.records import class_of_tag
+from ropewalk.core import InMemory, StoreSizes
+from ropewalk.core.lsm.sstable import DamagedFile
+from ropewalk.http import GetFeeds
 from ropewalk.http.openapi import _short_names
 from ropewalk.moves import MOVES
 
@@ -46,6 +51,15 @@ assert embedded.__name__ == "ropewalk.app.node.local_backend"
 assert ropewalk.app.limits is ropewalk.app.database.limits
 with mock.patch("ropewalk.app.execution.evaluation.SLOW_COMMAND_S", 7):
     assert ropewalk.app.state_machine.execution.evaluation.SLOW_COMMAND_S == 7
+from ropewalk.cli import serve
+from ropewalk.cli.chaos import faults
+from ropewalk.storage.nats import direct_rpc
+import ropewalk.core.sstable
+assert serve is ropewalk.cli.launch.serve
+assert faults is ropewalk.cli.proving.chaos.faults
+assert ropewalk.core.sstable is ropewalk.core.lsm.sstable
+with mock.patch("ropewalk.storage.nats.direct_rpc._GREETING_S", 7):
+    assert ropewalk.net.tcp_rpc._GREETING_S == 7
 """
 
 
@@ -65,6 +79,25 @@ def test_a_stamp_names_our_classes_as_0_7_did() -> None:
 def test_an_untyped_value_names_our_classes_as_0_7_did() -> None:
     assert f"{TABLES_OF_07}:Page".encode() in RowCodec(Any).dump(Page([1], None))
     assert class_of_tag(f"{TABLES_OF_07}:Page") is Page
+
+
+@pytest.mark.parametrize(
+    ("value", "old_path"),
+    [
+        (StoreSizes(), "ropewalk.core.ordered_store"),
+        (InMemory(), "ropewalk.core.state"),
+        (DamagedFile("a"), "ropewalk.core.sstable"),
+        (GetFeeds(), "ropewalk.http.event_routes"),
+    ],
+)
+def test_a_pickle_names_our_classes_as_0_8_did(value: object, old_path: str) -> None:
+    pickled = pickle.dumps(value, protocol=2)
+    assert f"{old_path}\n{type(value).__name__}\n".encode() in pickled
+    assert repr(pickle.loads(pickled)) == repr(value)
+
+
+def test_a_class_that_keeps_its_old_path_has_its_source() -> None:
+    assert inspect.getsource(GetFeeds).startswith("class GetFeeds(")
 
 
 def test_a_name_clash_in_openapi_is_resolved_as_in_0_7() -> None:
