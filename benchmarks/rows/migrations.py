@@ -9,6 +9,7 @@ from statistics import median
 from ropewalk.app.deploys.migrations import reconciled
 from ropewalk.app.rows.definitions import StoredTable
 from ropewalk.app.store.schema import Schema
+from ropewalk.core.ordered_store import OrderedStore
 
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.order_callers import AppCaller, SqlCaller, calling
@@ -16,7 +17,6 @@ from benchmarks.order_servers import PATIENT, SETTLE_S, fill_app, filled_postgre
 from benchmarks.people import check
 from benchmarks.serving import Served
 from ropewalk.advice.measurement.postgresql import address
-from ropewalk.core.ordered_store import OrderedStore
 
 _BATCH_ROWS = 500
 _SAMPLED_ROWS = 1_000

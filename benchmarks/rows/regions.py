@@ -16,12 +16,12 @@ from statistics import median
 from typing import NamedTuple, Self
 
 from ropewalk.app.store.keys import encode_key
+from ropewalk.cli.launcher import node_engine
 
 from benchmarks import accounts
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.rows.cards import authorise, issue_cards
 from benchmarks.serving import ROOT, Served
-from ropewalk.cli.launcher import node_engine
 from ropewalk.core.partitioning import partition_of
 from ropewalk.storage.nats.local_servers import LocalServers, Ports
 from ropewalk.systems.payments.ach.samples import CORDAGE, HARBOR

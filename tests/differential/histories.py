@@ -19,13 +19,13 @@ import pytest
 from ropewalk.app.machine import AppMachine
 from ropewalk.app.store.keys import END
 from ropewalk.app.store.schema import COUNTS, prefix_of
+from ropewalk.core.ordered_store import OrderedStore, StoreSizes
 
 import ropewalk
 from examples import wholesale
 from examples.wholesale.workload import Size, random_call
 from ropewalk import App
 from ropewalk.app.testing import AppTest
-from ropewalk.core.ordered_store import OrderedStore, StoreSizes
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.storage.files import FileSegmentStore
 from tests.differential import untidy
