@@ -7,6 +7,7 @@ import pytest
 from ropewalk import App, Flow
 from ropewalk.app.node.background.event_delivery import _AppSubscription
 from ropewalk.errors import NotAccepted
+from ropewalk.runtime.replica_set import ReplicaSet
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
 from tests.app.test_deadlines import started
@@ -29,6 +30,11 @@ async def fulfil(flow: Flow) -> str | None:
 @shop.subscribe(bank, "captured")
 def on_capture(run: str) -> None:
     fulfil.answer(run, "paid", "yes")
+
+
+@shop.command
+def pay_at_desk(run: str) -> None:
+    fulfil.answer(run, "paid", "cash")
 
 
 @shop.command
@@ -84,6 +90,38 @@ def test_an_event_that_came_in_time_counts_and_the_wait_holds_no_command_and_rai
                 assert sum(each.partition.feed.last for each in node.replicas) == 1
             assert (await results_and_seconds(runs))[0] == ["yes", None, None]
 
+    run_virtual(main())
+
+
+def test_a_stalled_outbox_raises_the_alert_after_30_seconds_despite_a_backlog_of_events(monkeypatch):
+    deliver, is_cut = ReplicaSet.deliver, False
+
+    async def unless_cut(replicas, delivery):
+        if is_cut and (delivery.sender, delivery.receiver) == ("deadlines/0", "deadlines-workflows/0"):
+            raise NotAccepted("The link is cut.")
+        return await deliver(replicas, delivery)
+
+    def stalls(node):
+        return [each.problem for each in node.cluster.attention.entries() if each.kind == "workflow"]
+
+    async def main():
+        nonlocal is_cut
+        now_s = asyncio.get_running_loop().time
+        async with shop.open("memory:", together=[bank], clock_ns=lambda: int((1.8e9 + now_s()) * 10**9)) as node:
+            run = await started(node, fulfil, "waiting")
+            await asyncio.sleep(WAIT_S - 5)
+            is_cut = True
+            await pay_at_desk.call(run.id)
+            await capture.call(run.id)
+            await seconds_pass(30)
+            assert stalls(node) == []
+            await seconds_pass(10)
+            assert stalls(node) == ["Waits in deadlines-workflows don't time out."]
+            is_cut = False
+            assert await run.result(timeout_s=600) == "cash"
+
+    monkeypatch.setattr(ReplicaSet, "deliver", unless_cut)
+    delay_pages(monkeypatch, 10_000)
     run_virtual(main())
 
 

@@ -117,7 +117,7 @@ from ropewalk.coordination.workflows.state import (
 )
 from ropewalk.coordination.workflows.steps import apply_note, incident_in, job_ended, step_ended, with_late_effect
 from ropewalk.core import keyed
-from ropewalk.core.attention import STALLED_S, Finding, ReportingMachine
+from ropewalk.core.attention import Finding, ReportingMachine
 from ropewalk.core.codec import encode_value
 from ropewalk.core.effects import At, Effect
 from ropewalk.core.keyed import Applied
@@ -565,15 +565,7 @@ class WorkflowMachine(keyed.KeyedMachine[Value, Command | Timer | Message, Query
         yield from dropped_runs.findings(self._state, log)
         yield from backlog.findings(self._state, log)
         if waiting := overdue.listed(self._state, limit=1):
-            yield Finding(
-                "workflow",
-                f"{log} timeouts",
-                f"Waits in {log} don't time out.",
-                "An app's partition is unreachable or can't deliver its messages, which may answer them.",
-                "Bring that partition back.",
-                patience_s=STALLED_S + self._timeouts_wait_s(),
-                progress=waiting[0],
-            )
+            yield overdue.stall_finding(log, excused_s=self._timeouts_wait_s(), progress=waiting[0])
         for kind, state, reason, verb in (
             (
                 "workflow",

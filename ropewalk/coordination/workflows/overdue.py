@@ -15,6 +15,7 @@ from typing import Final, cast
 from ropewalk.coordination.workflows.messages import Answer, ConfirmTimer, ReportOvertaken, TimeOver
 from ropewalk.coordination.workflows.signal_queues import WAIT_MARK
 from ropewalk.coordination.workflows.state import OVERDUE_KEYS, Entry, Overdue, Run, Unclaimed, Value, What, entry_key
+from ropewalk.core.attention import STALLED_S, Finding
 from ropewalk.core.codec import checksum, encode_value
 from ropewalk.core.dead_letters import SETTLE_BY_HAND
 from ropewalk.core.effects import At, Publish
@@ -110,6 +111,19 @@ def listed(state: Mapping[str, Value], *, limit: int = _LISTED_MAX) -> list[Over
     """Return some overdue timers, in the order in which they have fired."""
     keys = [key for key in keys_after(state, OVERDUE_KEYS, limit=limit) if key.startswith(OVERDUE_KEYS)]
     return sorted([cast(Overdue, state[key]) for key in keys], key=lambda each: (each.due_ns, each.number))
+
+
+def stall_finding(journal: str, *, excused_s: int = 0, progress: object = None) -> Finding:
+    """Return the finding that a journal's timers stay overdue, for longer than they may wait on purpose."""
+    return Finding(
+        "workflow",
+        f"{journal} timeouts",
+        f"Waits in {journal} don't time out.",
+        "An app's partition is unreachable or can't deliver its messages, which may answer them.",
+        "Bring that partition back.",
+        patience_s=STALLED_S + excused_s,
+        progress=progress,
+    )
 
 
 def _key(id_: str, step: str) -> str:

@@ -10,14 +10,17 @@ Checked by: tests/app/test_deadlines.py, test_event_deadlines.py
 
 import asyncio
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from functools import partial
 from typing import Final, cast
+
+from msgspec.structs import replace
 
 from ropewalk.app.callables.calls.rerouting import active_partitions
 from ropewalk.app.callables.registry import APP_CODE, Registry
 from ropewalk.app.node.background.event_progress import WAIT_MAX_S, source_count, wait_for_events
 from ropewalk.app.node.background.link_progress import wait_for_linked_calls
+from ropewalk.coordination.workflows.overdue import stall_finding
 from ropewalk.core.mailbox import MailCounts
 from ropewalk.errors import NotAccepted, Rejected, RopewalkError
 from ropewalk.host.retry_loops import retry, schedule
@@ -39,10 +42,31 @@ _PAUSES_S: Final = (0.002, 0.01, 0.05, 0.2)
 async def wait_for_answers(node: ServiceHandle, journal: ServiceHandle) -> None:
     """Wait until a journal has all that commands have sent so far. A run's owner may have to relay it."""
     apps = [each for each in cast(Node, node).colocated.values() if is_app(each.service)]
+    subscribers = [each for each in apps if source_count(cast(Registry, APP_CODE.of(each.service)))]
+    wait_for_messages = partial(_wait_for_messages, cast(Node, node), [journal])
+    if not subscribers:
+        await _wait_for_links(apps)
+        await wait_for_messages(hops=2)
+        return
+    with _reporting_stall(journal):
+        # To the wait for events, a partition that is down would look like a backlog.
+        await wait_for_messages(hops=1)
+        await _wait_for_links(apps)
+    await wait_for_events(subscribers)
+    with _reporting_stall(journal):
+        await wait_for_messages(hops=2)
+
+
+async def _wait_for_links(apps: Sequence[Node]) -> None:
     for app in apps:
         await wait_for_linked_calls(app)
-    await wait_for_events([each for each in apps if source_count(cast(Registry, APP_CODE.of(each.service)))])
-    await _wait_for_messages(cast(Node, node), [journal], hops=2)
+
+
+def _reporting_stall(journal: ServiceHandle) -> AbstractContextManager[None]:
+    """Report a block that stalls. The journal's own finding comes `events_wait_s` later, since it knows no cause."""
+    attention = journal.cluster.attention
+    finding = replace(stall_finding(journal.name), since_ns=attention.now_ns())
+    return attention.watching(lambda: [finding])
 
 
 def events_wait_s(code: Registry) -> int:
