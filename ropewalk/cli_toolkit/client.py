@@ -70,6 +70,7 @@ _CONVERTING: Final = threading.Lock()
 """msgspec analyses a type on first use, and crashes the process if another thread uses the type meanwhile."""
 
 _ATTEMPTS_MAX: Final = 5
+_PAUSE_S: Final = 0.1
 _PAGE: Final = 1_000
 _PROBLEMS: Final = "application/problem+json"
 """The media type requested for errors. Without it, some routes send errors in another format."""
@@ -385,11 +386,7 @@ class CommandClient:
             if response.is_server_error and response.status_code != httpx.codes.SERVICE_UNAVAILABLE:
                 self.unknown_outcomes += 1
             problem = _problem(response)
-            # A proxy's 503 has only the header.
-            header_s = parse_retry_after(response.headers.get("Retry-After", ""), now_s=time.time()) or 0.1
-            wait_s = float(problem.get("retry_after_s", header_s))
-            if "retry_after_s" not in problem and header_s > asked.within_s:
-                break
+            wait_s = float(problem.get("retry_after_s", _proxy_pause_s(response, ends_s)))
             if problem.get("type") == _TOO_MANY:
                 if time.monotonic() + wait_s > ends_s:
                     # An import's own batches use up its rate, so it waits instead of stopping halfway.
@@ -400,6 +397,12 @@ class CommandClient:
                 break
             time.sleep(wait_s)
         raise _failure(response, problem, url=self._http.base_url)
+
+
+def _proxy_pause_s(response: httpx.Response, ends_s: float) -> float:
+    """Return the pause that `Retry-After` asks for, if it ends in time. Otherwise another backend may answer soon."""
+    asked_s = parse_retry_after(response.headers.get("Retry-After", ""), now_s=time.time())
+    return asked_s if asked_s and time.monotonic() + asked_s < ends_s else _PAUSE_S
 
 
 @contextmanager

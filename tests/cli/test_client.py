@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 from threading import Event
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -250,3 +251,27 @@ def test_a_terminal_says_that_something_is_waited_for_once_it_takes_a_moment(mon
         pass
     terminal.error_console.cache_clear()
     assert ("waiting for ten" in quick.get(), "waiting for ten" in slow.get()) == (False, True)
+
+
+@pytest.mark.parametrize(("header", "pause_s"), [("2", 2), ("3600", 0.1), ("soon", 0.1)])
+def test_a_503_of_a_proxy_is_retried_after_its_pause_if_that_ends_in_time(
+    header: str, pause_s: float, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pauses_s: list[float] = []
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            self.send_response(200 if pauses_s else 503)
+            self.send_header("Retry-After", header)
+            self.send_header("Content-Type", "application/json")
+            self.end_headers()
+            self.wfile.write(b'{"items": [], "next": null}' if pauses_s else b"busy")
+
+        def log_message(self, *_: object) -> None:
+            """Say nothing."""
+
+    clock = SimpleNamespace(time=lambda: 0.0, monotonic=lambda: 0.0, sleep=pauses_s.append)
+    monkeypatch.setattr(asking, "time", clock)
+    with serving(Handler) as url:
+        done = CliRunner().invoke(main, ["dead-letters", "list", "--json", "--url", url])
+    assert (done.exit_code, pauses_s) == (0, [pause_s])
