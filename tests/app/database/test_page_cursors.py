@@ -1,7 +1,7 @@
 """A page's cursor goes on where its page ended, or is refused, whatever a deploy does to the index."""
 
 import base64
-from dataclasses import dataclass
+from dataclasses import dataclass, make_dataclass
 from datetime import UTC, datetime, timedelta
 from itertools import permutations
 from types import SimpleNamespace
@@ -137,6 +137,29 @@ def test_a_cursor_also_serves_to_page_backwards():
         cursor = forward.listed(None).next
         test.restart(backward.app)
         assert ids_after(backward, cursor) == [3, 2, 1, 0]
+
+
+def ranked_shop(rank, order, *renames):
+    app = App("shop", migrations=[Migration(at, "Order", renamed=each) for at, each in enumerate(renames, 1)])
+    row_type = make_dataclass("Order", [("id", int), (rank, int), ("cents", int)])
+    orders = app.table(row_type)
+    index = orders.index(order, name="listed")
+
+    @app.query
+    def listed(after: str | None) -> Page[row_type]:
+        return index.between(None, None).page(after=after, limit=5)
+
+    return SimpleNamespace(app=app, orders=orders, row_type=row_type, listed=listed.call_sync)
+
+
+@pytest.mark.parametrize(("order", "outcome"), [("grade", [2, 1, 0]), ("cents", "invalid_cursor")])
+def test_a_cursor_goes_on_after_renames_of_its_field(order, outcome):
+    old, new = ranked_shop("rank", "rank"), ranked_shop("grade", order, {"rank": "place"}, {"place": "grade"})
+    with old.app.test() as test:
+        test.put(old.orders, *(old.row_type(id, 9 - id, id) for id in range(8)))
+        cursor = old.listed(None).next
+        test.restart(new.app)
+        assert ids_after(new, cursor) == outcome
 
 
 def doubled(cents: int) -> dict:

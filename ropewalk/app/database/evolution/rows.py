@@ -168,6 +168,12 @@ def as_upgrades(code: AppCode, name: str, migrations: Sequence[Migration] | None
     ][-1:]
 
 
+def current_names(code: AppCode, name: str) -> dict[str, str]:
+    """Return today's name for each former field of a table that was only renamed."""
+    table = code.tables[name]
+    return {**table.renamed, **code.chain.accepted_names(class_names(table.row_type))}
+
+
 def planned_converter(code: AppCode, name: str, stamp: bytes) -> DirectConverter | None:
     """Return `RowPlan.convert` for the rows that have a `Backfill.stamp`."""
     plan = plan_of(code, name, stamp)

@@ -174,6 +174,8 @@ class TableDefinition(msgspec.Struct, eq=False, dict=True):
     """`evolution.rows.planned_converter` for this table."""
     report_error: Callable[[BaseException], None] = lambda _: None
     """`Registry.report_migration` for this table."""
+    current_names: Callable[[], Mapping[str, str]] = dict
+    """`evolution.rows.current_names` for this table."""
     misfit_errors: list[BaseException] = []
     """The exception of the row that the last deploy check could not read. Only a refused start logs it."""
     has_varied: bool = False

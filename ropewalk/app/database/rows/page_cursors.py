@@ -17,8 +17,9 @@ Checked by: tests/app/database/test_page_cursors.py
 
 import base64
 import re
+from collections.abc import Iterator, Mapping
 from enum import Enum
-from itertools import takewhile
+from itertools import product, takewhile
 from typing import Final
 
 from ropewalk.app.database.limits import KEY_BYTES_MAX
@@ -66,7 +67,7 @@ def cursor_of(table: StoredTable, index: IndexDefinition | None, entry: bytes, *
             position, form = position + b"\0", _Form.PADDED
         else:
             form = _Form.EXACT
-        entry = position + END + END + _order_mark(table, index) + _migrations_mark(table) + form.value
+        entry = position + END + END + _order_mark(table, index, {}) + _migrations_mark(table) + form.value
     return base64.urlsafe_b64encode(entry).decode().rstrip("=")
 
 
@@ -102,7 +103,7 @@ def _position_of(cursor: object, table: StoredTable, index: IndexDefinition | No
     marked = _MARKED.fullmatch(decoded)
     if marked is None:
         return _fitted(decoded, table, index)
-    if index is None or marked["order"] != _order_mark(table, index):
+    if index is None or marked["order"] not in _accepted_order_marks(table, index):
         raise _invalid("`after` is from a list in another order. A deploy may have changed its index.")
     position = _fitted(_restored(marked["position"], _Form(marked["form"])), table, index)
     if marked["migrations"] != _migrations_mark(table) and first_key(position, position + END) is None:
@@ -176,8 +177,19 @@ def _has_group_end(index: IndexDefinition) -> bool:
     return index.totals is not None and not index.sorted_by
 
 
-def _order_mark(table: StoredTable, index: IndexDefinition) -> bytes:
-    order: list[object] = [index.fields, index.each, index.is_unique]
+def _accepted_order_marks(table: StoredTable, index: IndexDefinition) -> Iterator[bytes]:
+    """Yield an index's mark, and then its marks from before its fields were renamed."""
+    yield _order_mark(table, index, {})
+    current = table.definition.current_names()
+    fields = [name for name, _ in index.fields]
+    choices = [[name, *(former for former in current if current[former] == name)] for name in fields]
+    for names in product(*choices):
+        yield _order_mark(table, index, dict(zip(fields, names, strict=True)))
+
+
+def _order_mark(table: StoredTable, index: IndexDefinition, former_names: Mapping[str, str]) -> bytes:
+    fields = [(former_names.get(name, name), is_descending) for name, is_descending in index.fields]
+    order: list[object] = [fields, index.each and former_names.get(index.each, index.each), index.is_unique]
     if index.key is not None:
         order += [table.definition.behavior_of(index).checksum, index.version]
     return checksum(to_json(order))[:3].hex().encode()
