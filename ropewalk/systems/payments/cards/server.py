@@ -85,13 +85,17 @@ class Host(NamedTuple):
     is_tracing: bool
     on_ignored: Callable[[list[IgnoredElement]], None] | None = None
     """Reports a message's ignored fields to the operator."""
+    warns: bool = False
+    """True if an approval names them too."""
 
 
 @asynccontextmanager
 async def serving_cards(
-    service: ServiceHandle, terms: Terms, *, host: str = HOST, port: int = PORT
+    service: ServiceHandle, terms: Terms, *, host: str = HOST, port: int = PORT, warns: bool = False
 ) -> AsyncIterator[tuple[str, int]]:
     """Serve card messages until the block ends, and yield the address. Port 0 picks a free port.
+
+    If it `warns`, an approval names the ignored fields of its request in field 44.
 
     Raises Rejected if it can't listen on `host` and `port`, or if the node's access folder can't verify certificates.
     """
@@ -106,6 +110,7 @@ async def serving_cards(
             Issuers(service, tasks=tasks),
             traces_all(),
             partial(report_ignored, service, source="a card message"),
+            warns,
         )
         connected = partial(Connection, shared, opened, bounds)
         async with serving_tcp(opened, connected, host=host, port=port, gate=gate) as address:
@@ -144,7 +149,7 @@ class Connection(TcpConnection):
     """An incoming connection to the card port."""
 
     def __init__(self, host: Host, owner: TcpConnectionOwner, bounds: TcpLimits = USUAL_BOUNDS) -> None:
-        self._codec, self._key, self._issuers, self._is_tracing, self._on_ignored = host
+        self._codec, self._key, self._issuers, self._is_tracing, self._on_ignored, self._warns = host
         self._specification = self._codec.specification
         super().__init__(Frames(self._specification.framing), owner, bounds)
         self._is_signed_on = self._specification.sign_on is SignOn.OPTIONAL
@@ -196,8 +201,9 @@ class Connection(TcpConnection):
         fields = messages.answer_fields(read.fields, answer)
         packed = partial(self._codec.answer, fields, read)
         if Reason(answer.reason).is_approval and (ignored := ignored_fields(read.fields)):
-            packed = partial(self._packed_with_warning, fields, read, warning_words(ignored))
             self._report(ignored)
+            if self._warns:
+                packed = partial(self._packed_with_warning, fields, read, warning_words(ignored))
         self._write(fields, packed)
         if span.is_recording():
             span.set_attributes({"iso8583.response_code": fields["39"]})

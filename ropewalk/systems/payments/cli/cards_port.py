@@ -20,12 +20,13 @@ from ropewalk.systems.payments.routes.cards import card_operations
 
 
 class CardsPort(msgspec.Struct, frozen=True):
-    """The card port's address, key file and message specification."""
+    """The card port's address, key file and message specification, and whether it `warns` of ignored fields."""
 
     host: str
     port: int
     key_path: str
     specification: str
+    warns: bool = False
 
 
 def with_cards(service: Service, opened: CardsPort) -> tuple[Service, Mapping[str, ExtraListener]]:
@@ -38,7 +39,8 @@ def with_cards(service: Service, opened: CardsPort) -> tuple[Service, Mapping[st
 
     @asynccontextmanager
     async def listening(payments: ServiceHandle) -> AsyncIterator[str]:
-        async with serving_cards(payments, terms, host=opened.host, port=opened.port) as (host, port):
+        serving = serving_cards(payments, terms, host=opened.host, port=opened.port, warns=opened.warns)
+        async with serving as (host, port):
             yield f"{host}:{port}"
 
     omitted = BACKUP_OMITS.to((f"the card key, {opened.key_path}",))

@@ -63,6 +63,7 @@ def _suggesting_numba(command: Callable[..., None]) -> Callable[..., None]:
     show_default=True,
     help="Encoding of card messages: a name, or a file.",
 )
+@click.option("--cards-warnings", is_flag=True, help="Name a request's ignored fields in field 44 of its approval.")
 @click.option(
     "--schemas",
     type=click.Path(file_okay=False, path_type=Path),
@@ -82,7 +83,7 @@ def _suggesting_numba(command: Callable[..., None]) -> Callable[..., None]:
 @serve_options(engine="sqlite:payments-data")
 def payments(
     *, partitions: int, cards_port: int | None, cards_key: str, cards_specification: str, schemas: Path | None,
-    hold_repeats: bool, retention_days: int | None, place: ServeOptions, as_json: bool,
+    hold_repeats: bool, retention_days: int | None, place: ServeOptions, as_json: bool, cards_warnings: bool = False,
 ) -> None:  # fmt: skip
     """Run payments: ledger, ACH, cards, instant payments.
 
@@ -103,7 +104,7 @@ def payments(
     if cards_port is None:
         run_services([service], place, as_json=as_json)
     else:
-        opened = CardsPort(place.host, cards_port, cards_key, cards_specification)
+        opened = CardsPort(place.host, cards_port, cards_key, cards_specification, cards_warnings)
         with_operations, beside = with_cards(service, opened)
         run_services([with_operations], place, as_json=as_json, beside=beside)
 

@@ -1,6 +1,7 @@
 """An ignored field of a card message is reported if it would have changed something, and only then."""
 
 import asyncio
+from typing import Any
 
 import pytest
 from msgspec.structs import replace
@@ -37,9 +38,11 @@ def test_the_warning_fits_field_44_and_cuts_no_number() -> None:
     assert warning_words(sorted(EFFECTS, key=int)) == "ignored 3 5 6 8 25 28 29"
 
 
-@pytest.mark.parametrize(("longest", "words"), [(25, "ignored 28"), (8, None)])
-def test_an_approval_names_an_ignored_fee_if_that_fits_and_the_operator_gets_a_notice(
-    longest: int, words: str | None
+@pytest.mark.parametrize(
+    ("options", "longest", "words"), [({}, 25, None), ({"warns": True}, 25, "ignored 28"), ({"warns": True}, 8, None)]
+)
+def test_an_approval_names_an_ignored_fee_on_request_if_that_fits_and_the_operator_gets_a_notice(
+    options: dict[str, Any], longest: int, words: str | None
 ) -> None:
     async def main() -> None:
         usual = load_specification()
@@ -47,7 +50,7 @@ def test_an_approval_names_an_ignored_fee_if_that_fits_and_the_operator_gets_a_n
         terms = Terms(KEY, replace(usual, fields=fields))
         async with (
             open_node(service(), open_engine("memory:"), clock_ns=lambda: NOW_NS) as node,
-            serving_cards(node, terms, port=0) as address,
+            serving_cards(node, terms, port=0, **options) as address,
             connected_cards(*address, terms.specification) as client,
         ):
             await open_bank(node, cards=1)
