@@ -10,12 +10,15 @@ from urllib.parse import urlsplit
 
 import pytest
 from rich.console import Console
+from starlette.responses import Response
 
 from ropewalk.cli import DemoCluster, DemoRun, DemoView, open_live_demo
 from ropewalk.cli.demos.live_demo import runner
 from ropewalk.console import Arrow, Box, Chart, Meter, Tier, demo_charts
 from ropewalk.errors import Bug, NotAccepted, invariant
 from ropewalk.host import background_tasks, claim_ports, open_tasks
+from ropewalk.http.server import serving_application
+from ropewalk.systems.commerce.demo_sale import Sale
 
 IDLE = "import signal; print('ready', flush=True); signal.pause()"
 
@@ -139,6 +142,23 @@ def test_a_node_that_does_not_start_ends_the_demonstration_with_its_error() -> N
 
     with pytest.raises(NotAccepted, match="did not start: No disk"):
         asyncio.run(story())
+
+
+def test_giving_up_names_the_last_status_and_body(monkeypatch) -> None:
+    class Unavailable(Response):
+        def close(self):
+            pass
+
+    async def story():
+        server = Unavailable("No service answers.", status_code=503)
+        async with one_node() as (demo, node), serving_application(server, port=node.port):
+            monkeypatch.setattr(runner, "_GIVE_UP_S", 0.0)
+            sale = Sale(demo, demo.client(node), [node], buyers=1, units=1)
+            for ask in (sale.fill, sale.browse):
+                with pytest.raises(NotAccepted, match=r"gives up\. .* answered 503: No service answers\."):
+                    await ask()
+
+    asyncio.run(story())
 
 
 def test_a_failed_check_is_shown_and_fails_the_command(monkeypatch) -> None:

@@ -193,17 +193,20 @@ class Sale:
         key = str(uuid4())
         turns = count(number)
 
-        async def attempt() -> tuple[int, Any] | None:
+        async def attempt() -> tuple[int, Any]:
+            failures = []
             for _ in self._entrances:
                 entrance = self._entrances[next(turns) % len(self._entrances)]
                 try:
                     status, content = await connections.ask(entrance.url, f"{method} {path}", body, key=key)
-                except (OSError, asyncio.IncompleteReadError):
+                except (OSError, asyncio.IncompleteReadError) as error:
+                    failures.append(f"{entrance.name} did not answer: {error}")
                     continue
                 entrance.traffic.add()
                 if status < HTTPStatus.INTERNAL_SERVER_ERROR:
                     return status, json.loads(content)
-            return None
+                failures.append(f"{entrance.name} answered {status}: {content.decode(errors='replace')}")
+            raise httpx.HTTPError("; ".join(failures))
 
         began_s = perf_counter()
         response = await self._demo.until(f"an answer to {method} {path}", attempt)

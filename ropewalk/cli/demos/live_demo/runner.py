@@ -130,11 +130,15 @@ class LiveDemo:
         """
         deadline_s = monotonic() + _GIVE_UP_S
         while not self._is_over:
-            with suppress(httpx.HTTPError):
+            failure = ""
+            try:
                 if result := await attempt():
                     return result
+            except httpx.HTTPError as error:
+                failure = f" The last attempt failed: {str(error) or type(error).__name__}"
             if monotonic() > deadline_s and not self._page.is_interactive:
-                raise NotAccepted(f"The demonstration has waited {_GIVE_UP_S:.0f} s for {what}, and gives up.")
+                waited = f"The demonstration has waited {_GIVE_UP_S:.0f} s for {what}, and gives up."
+                raise NotAccepted(waited + failure)
             await asyncio.sleep(_RETRY_S)
         raise asyncio.CancelledError
 
@@ -246,10 +250,12 @@ class _Failover(httpx.AsyncBaseTransport):
             name: value for name, value in request.headers.items() if name not in ("host", "transfer-encoding")
         }
 
-        async def attempt() -> httpx.Response | None:
+        async def attempt() -> httpx.Response:
             url = request.url.copy_with(port=next(self._nodes).port)
             response = await self._demo.http.request(request.method, url, content=content, headers=headers)
-            return None if response.status_code in _UNAVAILABLE else response
+            if response.status_code in _UNAVAILABLE:
+                raise httpx.HTTPError(f"{url} answered {response.status_code}: {response.text}")
+            return response
 
         return await self._demo.until(f"an answer to {request.method} {request.url.path}", attempt)
 
