@@ -139,11 +139,16 @@ class Gossip:
         return self._turn()
 
     def join(self, seeds: Sequence[Address]) -> Turn:
-        """Set the seed addresses, which are contacted now if no member is known, and later while unreachable."""
+        """Set the seed addresses, which are contacted while they are unreachable.
+
+        New seeds are contacted now, and so are the others if no member is known.
+        """
+        known = {member.address for member in self.roster.members.values()}
+        if known:
+            known.update(self._seeds)
         self._seeds = seeds
-        if not self.roster.members:
-            for seed in self._some(seeds, HELPERS):
-                self._compare(seed, after=-1)
+        for seed in self._some([each for each in seeds if each not in known], HELPERS):
+            self._compare(seed, after=-1)
         return self._turn()
 
     def describe(self, own: Member) -> Turn:

@@ -31,7 +31,7 @@ import msgspec
 
 from ropewalk.errors import Rejected
 from ropewalk.host.system import now_ns
-from ropewalk.host.tasks import background_tasks
+from ropewalk.host.tasks import background_tasks, is_set_within
 from ropewalk.net.gossip.limits import KEY_BYTES_MIN, PERIOD_S, TAG_BYTES
 from ropewalk.net.gossip.member import Gossip, Turn
 from ropewalk.net.gossip.membership import News
@@ -146,9 +146,11 @@ class Members:
             await changed.wait()
 
     def join(self, places: Iterable[str]) -> None:
-        """Add seed addresses, as HOST:PORT. They are contacted for as long as they are unreachable."""
-        new = [_place(each) for each in places]
-        self._wire.seeds += [each for each in new if each not in self._wire.seeds]
+        """Add seed addresses, as HOST:PORT. They are contacted at once, and for as long as they are unreachable."""
+        new = [each for each in map(_place, places) if each not in self._wire.seeds]
+        if new:
+            self._wire.seeds += new
+            self._wire.seeds_added.set()
 
     def change_keys(self, key: str, *other_keys: str) -> None:
         """Send with `key` from now on, and accept only it and `other_keys`. Raises Rejected if one is too short."""
@@ -180,6 +182,8 @@ class _Wire(asyncio.DatagramProtocol):
     def __init__(self, gossip: Gossip, keys: Sequence[bytes], seeds: list[tuple[str, int]]) -> None:
         self.gossip = gossip
         self.seeds = seeds
+        self.seeds_added = asyncio.Event()
+        """Set while there are seeds that `find` has not begun to resolve."""
         self.changed = asyncio.Event()
         self.has_ended = False
         self.keys = keys
@@ -218,11 +222,12 @@ class _Wire(asyncio.DatagramProtocol):
             self._timer = self._loop.call_at(self.gossip.due_s, self._tick)
 
     async def find(self, *, every_s: float) -> None:
-        """Resolve the seed names and join them, repeating periodically because a site may move."""
+        """Resolve the seed names and join them. Repeat for new seeds, and periodically because a site may move."""
         while True:
+            self.seeds_added.clear()
             found = [await _look_up(*seed) for seed in self.seeds]
             self.carry_out(self.gossip.join([each for each in found if each and each != self.gossip.own.address]))
-            await asyncio.sleep(every_s)
+            await is_set_within(self.seeds_added, every_s)
 
     def leave(self) -> None:
         """Announce this member's departure and close the socket."""

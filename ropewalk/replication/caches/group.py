@@ -32,6 +32,7 @@ import msgspec
 from ropewalk.core.attention import Finding
 from ropewalk.core.codec import checksum
 from ropewalk.errors import NotAccepted, Rejected
+from ropewalk.host.retry_loops import schedule
 from ropewalk.host.tasks import background_tasks
 from ropewalk.http.clients.transport import check_url
 from ropewalk.http.endpoints import CallOptions, Endpoint
@@ -59,7 +60,13 @@ _GOSSIPING_WORKER: Final = 0
 _EDGES: Final = "edges"
 """The topic on which that worker reports the edge nodes."""
 
-_OTHERS_S: Final = 5.0
+_LOOKUP_PAUSES_S: Final = (0.25, 0.25, 0.5, 0.5, 1.0, 2.0, 5.0)
+"""The pauses between a node's lookups of its cluster. The last one repeats.
+
+The first are short, because a busy node misses a lookup. Until the nodes have met, an edge node knows only the one
+that it joined, and can't fail over.
+"""
+
 _ZONE: Final = "zone:"
 
 
@@ -276,10 +283,11 @@ def edges_endpoint(group: Group) -> Endpoint[GetEdges, EdgeStates]:
 
 async def _find_others(members: Members, cluster: Cluster | None) -> None:
     """Keep adding the cluster's other nodes, known through their engine, as gossip seeds."""
+    pauses_s = schedule(_LOOKUP_PAUSES_S)
     while cluster is not None:
         urls = [each.url for each in await cluster.members() if each.url and each.url != cluster.url]
         members.join([_place_of(url) for url in urls])
-        await asyncio.sleep(_OTHERS_S)
+        await asyncio.sleep(next(pauses_s))
 
 
 def _place_of(url: str) -> str:

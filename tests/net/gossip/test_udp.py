@@ -69,6 +69,21 @@ def test_members_find_each_other_by_any_that_is_known() -> None:
     run(body)
 
 
+def test_a_seed_that_is_added_later_is_contacted_without_waiting_for_a_period() -> None:
+    async def body() -> None:
+        async with (
+            gossiping("a", port=0, period_s=3_600.0) as a,
+            gossiping("b", port=0, period_s=3_600.0, join=[place(a)]),
+            gossiping("c", port=0, period_s=3_600.0) as c,
+        ):
+            await until(a, lambda there: names(there) == ["b"])
+            a.join([place(c)])
+            await until(a, lambda there: names(there) == ["b", "c"])
+            await until(c, lambda there: "a" in names(there))
+
+    run(body)
+
+
 def test_what_a_member_offers_from_now_on_reaches_the_others() -> None:
     async def body() -> None:
         async with (

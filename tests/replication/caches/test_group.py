@@ -3,18 +3,21 @@
 import asyncio
 import logging
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 
 from ropewalk import open_engine, open_node
 from ropewalk.errors import Rejected
 from ropewalk.host.ports import claim_ports
+from ropewalk.host.tasks import background_tasks
 from ropewalk.http.server import serving
 from ropewalk.net.gossip.udp import gossiping
-from ropewalk.replication.caches.group import EdgeState, Group, Role
+from ropewalk.replication.caches.group import EdgeState, Group, Role, _find_others
 from ropewalk.replication.caches.limits import PERIOD_S
 from ropewalk.testing.gossip.group import Group as Simulated
 from ropewalk.testing.gossip.statistics import acquainted
+from ropewalk.testing.virtual_time import run_virtual
 from tests.replication.caches.books import books
 from tests.waiting import until
 
@@ -36,6 +39,35 @@ def test_a_killed_node_is_no_longer_listed_by_anybody_after_5_s(members: int, lo
         group.run(5)
         assert [site.name for site in group.up if killed.name in site.gossip.roster.members] == []
         assert all(len(site.gossip.roster.members) == members - 2 for site in group.up), f"seed {seed}: a false alarm"
+
+
+def test_an_edge_knows_another_node_if_its_own_is_killed_a_second_after_finding_that() -> None:
+    for seed in range(50):
+        group = Simulated(Random(seed), loss=0.0, period_s=PERIOD_S)
+        node, other = group.start("node", ("10.0.0.1", 1)), group.start("other", ("10.0.0.2", 1))
+        edge = group.start("edge", ("10.0.0.3", 1), seeds=[node.gossip.own.address])
+        group.run(2 + 2 * Random(seed).random())
+        group.carry_out(node, node.gossip.join([other.gossip.own.address]))
+        group.run(1)
+        node.is_up = False
+        group.run(5)
+        assert list(edge.gossip.roster.members) == ["other"], f"seed {seed}"
+
+
+def test_a_node_that_misses_the_first_lookups_is_a_seed_within_two_seconds() -> None:
+    async def main() -> list[str]:
+        seeds: list[str] = []
+
+        async def look_up() -> list[SimpleNamespace]:
+            is_busy = asyncio.get_running_loop().time() < 1.0
+            return [] if is_busy else [SimpleNamespace(url="http://10.0.0.2:8080")]
+
+        cluster = SimpleNamespace(url="http://10.0.0.1:8080", members=look_up)
+        async with background_tasks(_find_others(SimpleNamespace(join=seeds.extend), cluster)):
+            await asyncio.sleep(2.0)
+        return seeds
+
+    assert set(run_virtual(main())) == {"10.0.0.2:8080"}
 
 
 def test_an_edge_that_stops_says_so_first_and_then_leaves() -> None:
