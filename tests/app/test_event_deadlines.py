@@ -109,7 +109,7 @@ def test_a_stalled_outbox_raises_the_alert_after_30_seconds_despite_a_backlog_of
         now_s = asyncio.get_running_loop().time
         async with shop.open("memory:", together=[bank], clock_ns=lambda: int((1.8e9 + now_s()) * 10**9)) as node:
             run = await started(node, fulfil, "waiting")
-            await asyncio.sleep(WAIT_S - 5)
+            await seconds_pass(WAIT_S - 5)
             is_cut = True
             await pay_at_desk.call(run.id)
             await capture.call(run.id)
