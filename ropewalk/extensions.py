@@ -1,7 +1,7 @@
 """The import of compiled modules: a C extension runs in place of the source that it was built from.
 
-    core/lsm/sstable.py             the source, which also runs as it is
-    core/lsm/sstable.pxd            its C types
+    core/lsm/sstable.py         the source, which also runs as it is
+    core/lsm/sstable.pxd        its C types
     _compiled/PLATFORM/         the extensions, and a manifest with the digest of each source (tools/compile.py)
 
 Python doesn't look in that folder, so an extension runs only after the check here. Extensions use each other's C
@@ -25,6 +25,9 @@ SWITCH: Final = "ROPEWALK_COMPILED"
 FOLDER: Final = f"ropewalk/_compiled/{EXTENSION_SUFFIXES[0].split('.')[1]}"
 MANIFEST: Final = "manifest.txt"
 """Lines of `source PATH DIGEST` and `module NAME FILE`."""
+
+_CHECKED_AT: Final = "ropewalk.core"
+"""The package whose import enforces `ROPEWALK_COMPILED=1`. Every program imports it, but the build doesn't."""
 
 _ROOT: Final = os.path.dirname(os.path.dirname(__file__))
 
@@ -81,6 +84,8 @@ class CompiledLoader(SourceFileLoader):
 
     def create_module(self, spec: ModuleSpec) -> ModuleType | None:
         """Return the extension's empty module, or None for an ordinary one."""
+        if self.name == _CHECKED_AT and wants_compiled() and (reason := why_uncompiled()):
+            raise ImportError(f"{SWITCH}=1, but {reason}. Reinstall with a C compiler, or run `make compile`.")
         if not is_compiled(self.name):
             return None
         module = _link(self.name)
@@ -99,10 +104,8 @@ class _ExtensionFinder:
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        # Every program imports `core`, but the build doesn't.
-        if fullname == "ropewalk.core" and wants_compiled() and (reason := why_uncompiled()):
-            raise ImportError(f"{SWITCH}=1, but {reason}. Reinstall with a C compiler, or run `make compile`.")
-        if is_compiled(fullname) and (spec := PathFinder.find_spec(fullname, path, target)) and spec.origin:
+        needs_loader = fullname == _CHECKED_AT or is_compiled(fullname)
+        if needs_loader and (spec := PathFinder.find_spec(fullname, path, target)) and spec.origin:
             spec.loader = CompiledLoader(fullname, spec.origin)
             return spec
         return None

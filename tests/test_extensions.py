@@ -1,6 +1,6 @@
 """Extensions run only in place of the very source that they were built from, and a build works without them.
 
-The tests use the real build and loader in a small project, where `counter` cimports the twin of `kernel`.
+The tests use the real build and loader in a small project, where `counter` cimports the twin of `loops`.
 """
 
 import os
@@ -21,18 +21,18 @@ pyproject.toml README.md LICENSE SECURITY.md examples/story/*.py tools/*.py rope
 """
 SOURCES = {
     "__init__.py": "",
-    "kernel.py": "def twice(number): return 2 * number\n",
-    "kernel.pyx": "cpdef long twice(long number): return 2 * number\n",
-    "kernel.pxd": "cpdef long twice(long number)\n",
+    "loops.py": "def twice(number): return 2 * number\n",
+    "loops.pyx": "cpdef long twice(long number): return 2 * number\n",
+    "loops.pxd": "cpdef long twice(long number)\n",
     "counter.py": "def size(text: str) -> int:\n    return len(text)\n",
-    "counter.pxd": "from ropewalk.core.kernel cimport twice\n",
+    "counter.pxd": "from ropewalk.core.loops cimport twice\n",
 }
 PROBE = """
 import inspect
-from ropewalk.core import counter, kernel
+from ropewalk.core import counter, loops
 from ropewalk.extensions import why_uncompiled
-assert kernel.twice(counter.size("abc")) == 6
-print(*["source" if inspect.isfunction(each) else "C" for each in (counter.size, kernel.twice)], why_uncompiled())
+assert loops.twice(counter.size("abc")) == 6
+print(*["source" if inspect.isfunction(each) else "C" for each in (counter.size, loops.twice)], why_uncompiled())
 """
 WHEEL = ("-m", "hatchling", "build", "-t", "wheel")
 
@@ -87,7 +87,7 @@ def test_after_any_edit_all_modules_run_as_source(project: Path, name: str) -> N
     assert reason in python(project, "-c", PROBE, ROPEWALK_COMPILED="1", fails=True)
 
 
-@pytest.mark.parametrize("pattern", ["kernel-*", "counter-*", MANIFEST])
+@pytest.mark.parametrize("pattern", ["loops-*", "counter-*", MANIFEST])
 def test_an_unreadable_file_disables_all_extensions_until_the_next_build(project: Path, pattern: str) -> None:
     [file] = (project / FOLDER).glob(pattern)
     file.write_bytes(b"damaged")
@@ -97,7 +97,7 @@ def test_an_unreadable_file_disables_all_extensions_until_the_next_build(project
 
 
 def test_changed_c_types_rebuild_the_modules_that_cimport_them_and_no_others(project: Path) -> None:
-    for name, rebuilt in ("counter.pxd", 1), ("kernel.pxd", 2):
+    for name, rebuilt in ("counter.pxd", 1), ("loops.pxd", 2):
         append(project / "ropewalk/core" / name, "# edited\n")
         assert python(project, "-m", "tools.compile").count("Compiled") == rebuilt
     assert python(project, "-c", PROBE) == "C C"

@@ -1,8 +1,8 @@
 """Compiles the hot modules with Cython: each that has C types in a `.pxd` beside its `.py`, or a twin `.pyx`.
 
-    python -m tools.compile                                         build what has changed
-    python -m tools.compile --annotate ropewalk/core/lsm/sstable.py     show the lines that still call Python
-    python -m tools.compile --tests                                 list these modules' tests
+    python -m tools.compile                                          build what has changed
+    python -m tools.compile --annotate ropewalk/core/lsm/sstable.py  show the lines that still call Python
+    python -m tools.compile --tests                                  list these modules' tests
 
 `CC`, `CFLAGS`, `LDFLAGS` and `ARCHFLAGS` are honoured. Extensions are cached in `$XDG_CACHE_HOME/ropewalk/extensions`
 under a digest of all their inputs, so clones and repeated installs share them. `ropewalk.extensions` loads them.
