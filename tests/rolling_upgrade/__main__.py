@@ -1,7 +1,8 @@
 """Upgrade three nodes in turn under load: python -m tests.rolling_upgrade COMMIT.
 
 Each call goes to two nodes with one key, and some go again after each upgrade. The second node gets SIGKILL.
-Every call must take effect exactly once, every retry must get the first reply, and the replicas must agree.
+Every call must take effect exactly once, and every retry must get the first reply.
+The replicas must agree, also while their releases differ.
 Then an old node is started again. It must refuse the new data or answer correctly, and must not harm the cluster.
 """
 
@@ -17,13 +18,24 @@ import click
 
 from benchmarks import commits
 from tests import patient_httpx as httpx
-from tests.rolling_upgrade import orders, orders_client, tallies, wallets
+from tests.rolling_upgrade import echoes, orders, orders_client, tallies, trips, wallets
 from tests.rolling_upgrade.cluster import NODES, RETRYABLE, TIMEOUT_S, Cluster
+from tests.rolling_upgrade.neighbour_workloads import Echoes, Trips
 from tests.rolling_upgrade.orders_workload import Orders
+from tests.rolling_upgrade.system_workloads import Checkouts, InstantPayments
 from tests.rolling_upgrade.workloads import Payments, Tallies, Wallets
 from tests.waiting import pause_up_to, until
 
-WORKLOADS = {"tallies": Tallies, "wallets": Wallets, "orders": Orders, "payments": Payments}
+WORKLOADS = {
+    "tallies": Tallies,
+    "wallets": Wallets,
+    "orders": Orders,
+    "payments": Payments,
+    "echoes": Echoes,
+    "trips": Trips,
+    "instant": InstantPayments,
+    "checkouts": Checkouts,
+}
 CALLERS = 8
 LATE_RETRIES = 40
 
@@ -90,12 +102,15 @@ async def upgrade(cluster, load, calls, rate, drains):
             await load.until_called(calls)
             await load.retry_earlier_calls(node)
             click.echo(f"node-{node} is upgraded: {load.calls} calls, the longest took {load.longest_s:.1f} s")
+            if "old" in cluster.releases.values():
+                await cluster.verify(awaits_logs=False)
         load.is_running = False
     forward, back = cluster.retries["old", "new"], cluster.retries["new", "old"]
     click.echo(f"Retries: {forward} from old to new, {back} from new to old; {cluster.lost_replies} lost replies.")
     assert min(forward, back) > 0
     await load.workload.finish()
     await check(cluster, load)
+    await load.workload.check_coverage()
 
 
 async def downgrade_one(cluster, load):
@@ -137,7 +152,7 @@ async def check(cluster, load):
 
 async def run(name, old_tree, partitions, calls, rate, drains):
     folder = Path(tempfile.mkdtemp(prefix="ropewalk-upgrade-"))
-    for module in (tallies, wallets, orders, orders_client):
+    for module in (tallies, wallets, orders, orders_client, echoes, trips):
         shutil.copy(module.__file__, folder)
     click.echo(f"{name}: after a failure, the logs stay in {folder}.")
     arguments = WORKLOADS[name].command.format(partitions=partitions).split()
@@ -153,7 +168,12 @@ async def run(name, old_tree, partitions, calls, rate, drains):
 
 @click.command(help=__doc__)
 @click.argument("commit")
-@click.option("--only", type=click.Choice(list(WORKLOADS)), multiple=True, help="wallets needs 0.4.0, orders 0.5.0.")
+@click.option(
+    "--only",
+    type=click.Choice(list(WORKLOADS)),
+    multiple=True,
+    help="wallets needs 0.4.0, orders 0.5.0, and those after payments 0.8.0.",
+)
 @click.option("--partitions", default=4, show_default=True)
 @click.option("--calls", default=500, show_default=True, help="The number of calls after each step.")
 @click.option("--rate", default=40, show_default=True, help="Calls a second.")

@@ -35,6 +35,7 @@ class Cluster:
         self.urls = [f"http://127.0.0.1:{port}" for port in self.ports]
         self.processes, self.releases = {}, {}
         self.http = httpx.AsyncClient(trust_env=False)
+        self.variables = {"TALLY_PARTITIONS": str(partitions)}
         self.first_releases = {}
         self.retries = Counter()  # By the releases that answered a key first, and again.
         self.lost_replies = 0
@@ -47,7 +48,7 @@ class Cluster:
 
     def spawn(self, name, release, *arguments):
         """Start Python with a release of Ropewalk."""
-        variables = {"PYTHONPATH": str(self.trees[release]), "TALLY_PARTITIONS": str(self.partitions)}
+        variables = self.variables | {"PYTHONPATH": str(self.trees[release]), "PROCESS_NAME": name}
         with (self.folder / f"{name}.log").open("a") as log:
             print(f"Starting the {release} release.", file=log, flush=True)
             process = subprocess.Popen(
@@ -91,15 +92,20 @@ class Cluster:
         return False
 
     async def send(self, node, path, body=None, key=None):
-        """Return the answer to a request, which is retried on the next node as a load balancer would."""
+        """Return the JSON of the `response` to a request."""
+        return (await self.response(node, path, body, key)).json()
+
+    async def response(self, node, path, body=None, key=None, *, method=None, may_refuse=False):
+        """Return the response to a request, which is retried on the next node as a load balancer would."""
         headers = {"Idempotency-Key": key} if key else {}
-        method = "GET" if body is None else "POST"
+        method = method or ("GET" if body is None else "POST")
+        content = {"content": body} if isinstance(body, bytes) else {"json": body}
         wait = Wait(f"an answer to {path} {body}", limit_s=TIMEOUT_S)
         while True:
             node %= len(NODES)
             release = self.releases[node]
             try:
-                response = await self.http.request(method, self.urls[node] + path, json=body, headers=headers)
+                response = await self.http.request(method, self.urls[node] + path, headers=headers, **content)
             except httpx.ConnectError:
                 pass
             except httpx.TransportError:
@@ -107,6 +113,8 @@ class Cluster:
             else:
                 if response.is_success:
                     break
+                if may_refuse and response.status_code not in RETRYABLE:
+                    return response
                 assert response.status_code in RETRYABLE, f"{release} node {node}: {response.text}"
                 self.lost_replies += response.status_code == 504
             node += 1
@@ -115,17 +123,28 @@ class Cluster:
             self.retries[self.first_releases[key], release] += 1
         elif key:
             self.first_releases[key] = release
-        return response.json()
+        return response
 
     async def read(self, node, path, body=None):
         """Return this node's answer to a query. A refusal raises HTTPStatusError."""
         response = await self.http.request("GET" if body is None else "POST", self.urls[node] + path, json=body)
         return response.raise_for_status().json()
 
-    async def verify(self):
-        """Check that the replicas of all services agree."""
+    async def read_all(self, node, path):
+        """Return the items of all pages of a list."""
+        page = await self.read(node, path)
+        items = page["items"]
+        while page["next"] is not None:
+            page = await self.read(node, f"{path}?after={page['next']}")
+            items += page["items"]
+        return items
+
+    async def verify(self, *, awaits_logs=True):
+        """Check that the replicas of all services agree. Under load, reading their logs would take minutes."""
         command = [sys.executable, "-m", "ropewalk", "verify", "--url", self.urls[0]]
         wait = Wait("replicas that can be compared", limit_s=TIMEOUT_S)
         while status := await asyncio.to_thread(subprocess.call, command, timeout=TIMEOUT_S):
             assert status == os.EX_TEMPFAIL
+            if not awaits_logs:
+                return
             await wait.pause(2)

@@ -31,6 +31,9 @@ class Workload(ABC):
     async def finish(self):  # noqa: B027
         """End the work that calls have left waiting."""
 
+    async def check_coverage(self):  # noqa: B027
+        """Fail if the upgrade has left out something that this load is meant to try."""
+
     @abstractmethod
     async def call(self, node, number):
         """Return a reply, which every retry must repeat."""
@@ -97,6 +100,12 @@ class Wallets(Workload):
         return balances["answer"] | deliveries["answer"]
 
 
+def routings_on(shards, partitions):
+    """Return another routing number for each of these shards."""
+    routings = (f"{first}{check_digit(str(first))}" for first in count(99100000))
+    return [next(each for each in routings if partition_of(each, partitions) == shard) for shard in shards]
+
+
 class Payments(Workload):
     """Transfers among two accounts of each shard. Each id and amount is its call's number."""
 
@@ -105,9 +114,7 @@ class Payments(Workload):
 
     async def prepare(self):
         cluster, self.accounts = self.cluster, []
-        routings = (f"{first}{check_digit(str(first))}" for first in count(99100000))
-        for shard in range(cluster.partitions):
-            routing = next(each for each in routings if partition_of(each, cluster.partitions) == shard)
+        for shard, routing in enumerate(routings_on(range(cluster.partitions), cluster.partitions)):
             await cluster.send(0, "/institutions", {"routing": routing, "name": f"BANK {shard}"}, routing)
             for name in ("ada", "ben"):
                 account = {"routing": routing, "number": name, "overdraft": True}
