@@ -142,6 +142,9 @@ FOLLOW_UPS_ARE_KEPT: Final = 12
 DOCUMENTS_ARE_KEPT: Final = 12
 """From this version, the XML of an instant payment and of its recall is stored for the receiving bank."""
 
+CUSTOMERS_MAY_RECALL: Final = 12
+"""From this version, a recall keeps the name of the customer who has created its case."""
+
 IGNORED_FIELDS_ARE_REPORTED: Final = 12
 """From this version, the reply to an accepted ACH file warns of fields that settlement doesn't act on."""
 

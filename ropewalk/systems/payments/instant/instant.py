@@ -16,7 +16,10 @@ from collections.abc import Mapping, Sequence
 from itertools import islice
 from typing import Final
 
-from ropewalk.core import PartitionId, Received, Saved, encode_value
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from ropewalk.core import PartitionId, Received, Saved, checksum, encode_value
 from ropewalk.errors import Rejected
 from ropewalk.storage import SegmentStore
 from ropewalk.systems.payments.banks.directory import Directory
@@ -35,6 +38,7 @@ from ropewalk.systems.payments.instant.shards import against_shard, direction_of
 from ropewalk.systems.payments.iso20022 import model
 from ropewalk.systems.payments.ledger.ledger import Ledger
 from ropewalk.systems.payments.parts import Outgoing
+from ropewalk.systems.payments.rule_versions import DOCUMENTS_ARE_KEPT
 
 ARRIVALS: Final = ("accept", "ask")
 RECALLS: Final = ("ask", "accept", "refuse")
@@ -60,6 +64,8 @@ class Instant:
         self._record = Record(
             ledger, directory, shelf, place=place, outgoing=outgoing, rejections=rejections, terms=terms
         )
+        self._note: messages.NoteDocument | None = None
+        """The newest note in the record being applied. Its `Take` doesn't follow if that is a retry."""
 
     @property
     def record(self) -> Record:
@@ -75,7 +81,8 @@ class Instant:
         messages.decode_command(command)
 
     def work(self, *, time_ns: int) -> None:
-        """Reject payments and returns that have timed out."""
+        """Begin a record, and reject payments and returns that have timed out."""
+        self._note = None
         time_out(self._record, time_ns=time_ns)
 
     def receive(self, received: Received, *, time_ns: int) -> bytes:
@@ -110,16 +117,29 @@ class Instant:
         """Raise Bug if pending money is not reserved, or returns exceed their payment."""
         self._record.check()
 
-    def _reply(self, encoded: bytes, time_ns: int) -> AnyReply:
+    def _reply(self, encoded: bytes, time_ns: int) -> AnyReply | None:
         record = self._record
         match messages.decode_command(encoded):
+            case messages.NoteDocument() as note:
+                self._note = note
+                return None
             case messages.SetPolicy() as command:
                 return _set_policy(record, command)
             case messages.SetInstantSettings() as command:
                 return _set_settings(record, command)
             case command:
+                if isinstance(command, messages.Take):
+                    command = self._with_document(command, encoded)
                 against = against_shard(record, command)
                 return against or with_asking(record, command, _done(record, command, time_ns=time_ns))
+
+    def _with_document(self, take: messages.Take, encoded: bytes) -> messages.Take:
+        """Add the noted XML to a command. Under earlier rules it has none, not even for another shard."""
+        if self._record.rules < DOCUMENTS_ARE_KEPT:
+            return replace(take, document=UNSET)
+        if self._note is not None and self._note.take_checksum == checksum(encoded):
+            return replace(take, document=self._note.document)
+        return take
 
 
 def _done(

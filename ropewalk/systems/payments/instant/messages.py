@@ -35,12 +35,27 @@ class Command(msgspec.Struct, frozen=True, tag=True, tag_field="command"):
 class Take(Command, frozen=True):
     """Process a credit transfer, a return or a recall, and respond to it.
 
-    `key` is for a shared UETR. `document` is the compressed XML of a credit transfer or a recall.
+    `key` is for a shared UETR. `document` is the compressed XML of a credit transfer or a recall. A caller that may
+    retry sends that as a `NoteDocument`.
     """
 
     message: model.CreditTransfer | model.PaymentReturn | model.CancellationRequest
     key: str | msgspec.UnsetType = msgspec.UNSET
     document: bytes | msgspec.UnsetType = msgspec.UNSET
+
+
+class TakeCustomerRecall(Take, frozen=True):
+    """A recall with a `case_customer`. It has its own tag, because a leader of release 0.8.0 would drop that name."""
+
+
+class NoteDocument(Command, frozen=True):
+    """Give the `document` of the `Take` that follows in the same record, and whose encoding has this checksum.
+
+    It is not part of that command, because a retry must be equal even if one of the two passes through release 0.8.0.
+    """
+
+    take_checksum: bytes
+    document: bytes
 
 
 class Decide(Command, frozen=True):
@@ -112,6 +127,8 @@ class SetPolicy(Command, frozen=True):
 
 AnyCommand: TypeAlias = (
     Take
+    | TakeCustomerRecall
+    | NoteDocument
     | Decide
     | DecideRecall
     | AnswerPayment

@@ -54,7 +54,7 @@ from ropewalk.systems.payments.instant.returns import conclude_return, known, re
 from ropewalk.systems.payments.iso20022.model import CancellationRequest, Resolution
 from ropewalk.systems.payments.iso20022.money import Amount
 from ropewalk.systems.payments.iso20022.reasons import REASONS
-from ropewalk.systems.payments.rule_versions import RETURNS_MAY_BE_PARTIAL
+from ropewalk.systems.payments.rule_versions import CUSTOMERS_MAY_RECALL, RETURNS_MAY_BE_PARTIAL
 
 RECALLED = "FOCR"
 
@@ -78,6 +78,7 @@ def take_recall(
     document: bytes | UnsetType = UNSET,
 ) -> Resolution:
     """Process a recall and return its resolution: accepted, rejected, pending or cancelled."""
+    request = _under_rules(record, request)
     payment = record.find(payment_key or request.original.uetr)
     if payment is None:
         return responses.recall_rejection(request, "NOOR", time_ns=time_ns)
@@ -105,7 +106,7 @@ def take_recall(
 
 def hear_recall(record: Record, message: AskBack, *, time_ns: int) -> None:
     """Decide a recall forwarded by the debtor's shard, or leave it for a person."""
-    request = message.request
+    request = _under_rules(record, message.request)
     payment = known(record, request.original.uetr)
     asked_for = request.reasons[0].code if request.reasons else ""
     payment.note(Note(time_ns, _REQUESTED, payment.transfer.debtor_agent.routing, asked_for))
@@ -169,6 +170,13 @@ def decide_recall(record: Record, command: DecideRecall, *, time_ns: int) -> Any
     request, is_answer = payment.recall.request, isinstance(command, AnswerRecall)
     payment.recall = _decided(record, payment, request, reason=command.reason, time_ns=time_ns, is_answer=is_answer)
     return Answered(_told(record, payment, payment.recall))
+
+
+def _under_rules(record: Record, request: CancellationRequest) -> CancellationRequest:
+    """Return a recall as the leader of the present record has read it."""
+    if record.rules < CUSTOMERS_MAY_RECALL:
+        return msgspec.structs.replace(request, case_customer=UNSET)
+    return request
 
 
 def _agree(

@@ -12,6 +12,7 @@ Checked by: tests/systems/payments/routes/test_instant.py, test_instant_shards.p
 """
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import nullcontext
 from http import HTTPStatus
 from typing import Final
 
@@ -187,10 +188,12 @@ class Desk:
         if isinstance(message, StatusRequest):
             report, token = await status_of(service, http, message)
             return self.answer(report, token, asked=envelope.header)
-        command = ask_for.Take(message)
+        is_by_customer = isinstance(message, CancellationRequest) and message.case_customer
+        command = ask_for.TakeCustomerRecall(message) if is_by_customer else ask_for.Take(message)
         if not isinstance(message, PaymentReturn):
-            command = ask_for.Take(message, document=pack_document(parts, uetr=uetr_of(command)))
-        answer, token = await do(service, http, command)
+            command = msgspec.structs.replace(command, document=pack_document(parts, uetr=uetr_of(command)))
+        with advising_upgrade() if is_by_customer else nullcontext():
+            answer, token = await do(service, http, command)
         return self.answer(answer, token, asked=envelope.header)
 
     async def payment(self, service: ServiceHandle, http: HttpRequest) -> Response:

@@ -19,15 +19,15 @@ from http import HTTPStatus
 from itertools import chain
 from typing import Final, NamedTuple, TypeVar, cast
 
-from msgspec import Struct
+from msgspec import UNSET, Struct
 from msgspec.structs import replace
 from starlette.requests import Request as HttpRequest
 
 from ropewalk.access import may_not, verified_caller
-from ropewalk.core import NO_ID, NumberedEvent, VectorClock
-from ropewalk.errors import NotAccepted, OutcomeUnknown
+from ropewalk.core import NO_ID, NumberedEvent, Request, VectorClock, checksum
+from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.host import now_ns
-from ropewalk.http import CallOptions, EncodedRouter, LeaderHandler, Problem, not_found
+from ropewalk.http import CallOptions, EncodedRouter, LeaderHandler, Problem, not_found, submit_requests
 from ropewalk.net import Priority
 from ropewalk.runtime import EventWatch, Reply, ServiceHandle, ask_each
 from ropewalk.storage import STRONG
@@ -38,8 +38,10 @@ from ropewalk.systems.payments.instant.messages import (
     AnyQuery,
     Decide,
     DecideRecall,
+    NoteDocument,
     PaymentView,
     Take,
+    TakeCustomerRecall,
 )
 from ropewalk.systems.payments.instant.record import Status
 from ropewalk.systems.payments.instant.shards import subject_of, uetr_of, unsuited
@@ -80,7 +82,7 @@ class Shards(NamedTuple):
 class _RoutedCommand(Struct, frozen=True):
     """A command that its caller may send, and its shards."""
 
-    command: Take | Decide | DecideRecall
+    command: Take | TakeCustomerRecall | Decide | DecideRecall
     shards: Shards
 
 
@@ -135,7 +137,7 @@ async def _complete(service: ServiceHandle, routed: _RoutedCommand, terms: CallO
             with suppress(NotAccepted):
                 subscription = other.subscribe(uetr_of(command), catch_up=has_earlier_events)
                 done_there = await hearings.enter_async_context(subscription)
-        reply = await INSTANT.submit(service, command, terms, partition=shards.asked)
+        reply = await _submit(service, command, terms, shard=shards.asked)
         answered, token = cast(Answered, reply.value), reply.token
         if answered.is_asking and terms.request_id != NO_ID:
             # The reply to a request that is repeated is the first one, and what it asked may be answered by now. If
@@ -152,6 +154,27 @@ async def _complete(service: ServiceHandle, routed: _RoutedCommand, terms: CallO
         if await _next(done_there, wait_s=min(terms.left_s, HALF_WAITS_S)) is not None:
             token = token.merged(other.token(done_there.position))
         return Reply(message, token)
+
+
+async def _submit(
+    service: ServiceHandle, command: Take | Decide | DecideRecall, terms: CallOptions, *, shard: int
+) -> Reply:
+    """Submit a command, with any XML as a note before it. A leader of release 0.8.0 gets no XML."""
+    if not isinstance(command, Take) or not command.document:
+        return await INSTANT.submit(service, command, terms, partition=shard)
+    plain = replace(command, document=UNSET)
+    encoded = ask_for.encode_command(plain)
+    note = ask_for.encode_command(NoteDocument(checksum(encoded), command.document))
+    requests = [Request(NO_ID, note), Request(terms.request_id, encoded)]
+    try:
+        answer, token = await submit_requests(
+            service, shard, requests, deadline_s=terms.left_s, priority=terms.priority, caller=terms.caller
+        )
+    except Rejected as error:
+        if type(error) is not Rejected:
+            raise
+        return await INSTANT.submit(service, plain, terms, partition=shard)
+    return Reply(INSTANT.accepted(ask_for.decode_reply(answer)), token)
 
 
 _COMPLETE: Final = LeaderHandler("payments.instant", _complete, body=_RoutedCommand, answer=StatusReport | Resolution)
@@ -317,7 +340,7 @@ async def _by_now(
     """Return the current ISO 20022 response to a retried command, rather than its stored first reply."""
     match command:
         case Take():
-            reply = await INSTANT.submit(service, command, replace(terms, request_id=NO_ID), partition=shard)
+            reply = await _submit(service, command, replace(terms, request_id=NO_ID), shard=shard)
             return cast(Answered, reply.value), reply.token
         case Decide(uetr):
             report, token = await INSTANT.ask(

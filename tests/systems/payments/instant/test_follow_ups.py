@@ -7,6 +7,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
+from ropewalk.core import checksum
 from ropewalk.errors import Rejected
 from ropewalk.systems.payments.banks.messages import NewAccount, OpenAccounts, OpenInstitution
 from ropewalk.systems.payments.instant import messages
@@ -18,6 +19,7 @@ from ropewalk.systems.payments.instant.messages import (
     DocumentKind,
     GetDocument,
     GetPayment,
+    NoteDocument,
     PaymentView,
     ReportPosting,
     SetPolicy,
@@ -176,6 +178,42 @@ def test_a_stored_log_and_snapshot_of_rules_12_open(source: str) -> None:
     desk.send(Take(replace(RETURN, return_id="ANOTHER", amount=Amount("USD", 10_00))))
     view = msgspec.msgpack.decode(desk.read(GetPayment(UETR)), type=PaymentView)
     assert (view.returned_cents, view.posting.status, view.recall.outcome) == (20_00, "BLCK", "pending")
+
+
+def test_under_rules_11_fields_that_its_leader_has_ignored_change_no_state_or_message() -> None:
+    """A new follower applies these records beside an old leader. The other shard may have a new leader."""
+
+    def digests(pay: Take, recall: Take, *, versions: tuple[int, int]) -> list[bytes]:
+        desk = Apart()
+        for shard, version in zip(desk.town.shards, versions, strict=True):
+            shard.version = version
+        for bank in (HARBOR, MEADOW):
+            desk.change(OpenInstitution(bank, "BANK"))
+            desk.change(OpenAccounts([NewAccount(bank, "1", overdraft=True)]))
+        old, seen = desk.town.shards[versions.index(11)], []
+        for take in pay, recall:
+            desk.town.ask(desk.home(HARBOR), messages.encode_command(take))
+            seen.append(old.mailbox.save())
+            desk.town.settle()
+        return [*seen, old.machine.digest(), *(each.data for each in old.events)]
+
+    new = Take(PAY, document=b"payment"), Take(replace(RECALL, case_customer="ADA"), document=b"recall")
+    for versions in (11, 11), (11, 12), (12, 11):
+        assert digests(*new, versions=versions) == digests(Take(PAY), Take(RECALL), versions=versions)
+
+
+def test_a_noted_document_reaches_neither_another_payment_nor_a_later_record() -> None:
+    desk = Story(Together()).desk
+    takes = [messages.encode_command(Take(replace(PAY, uetr=f"{UETR[:-4]}{number:04}"))) for number in range(3)]
+    notes = [messages.encode_command(NoteDocument(checksum(each), b"xml")) for each in takes]
+    desk.town.batch([notes[0], takes[0], notes[2], takes[1]])
+    desk.town.batch([takes[2]])
+    documents = desk.town.machine.instant.record.documents
+    assert [documents.get(f"{UETR[:-4]}{number:04}", DocumentKind.PAYMENT) for number in range(3)] == [
+        b"xml",
+        b"",
+        b"",
+    ]
 
 
 def test_records_of_rules_11_store_no_xml_and_keep_a_returned_recall() -> None:

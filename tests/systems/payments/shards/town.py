@@ -22,6 +22,7 @@ from ropewalk.systems.payments.ledger.layout import ACCOUNT, TRANSFER, get, ids_
 from ropewalk.systems.payments.ledger.statuses import TransferStatus
 from ropewalk.systems.payments.machine import PaymentsMachine
 from ropewalk.systems.payments.processing.limits import USUAL_STEPS, Steps
+from ropewalk.systems.payments.rule_versions import RULES
 from ropewalk.systems.payments.shards.limits import Patience
 from ropewalk.systems.payments.shards.messages import CreateTogether, Decided, GuardedAnswer, Outcome
 from ropewalk.systems.payments.shards.messages import encode as encode_between
@@ -67,6 +68,7 @@ class Shard:
     events: list[Event] = field(default_factory=list)
     wakes_at_ns: int | None = None
     position: int = 0
+    version: int = RULES
 
     def __post_init__(self) -> None:
         self.machine = self._new()
@@ -95,7 +97,7 @@ class Shard:
         self.position += 1
         requests = [Request(NO_ID, command) for command in commands]
         outcome = self.machine.apply(
-            Batch(Position(self.position), time_ns, requests, messages, version=self.machine.version)
+            Batch(Position(self.position), time_ns, requests, messages, version=self.version)
         )
         for message, reply in zip(messages, outcome.replies, strict=False):
             if message.tag and not message.is_reply:
