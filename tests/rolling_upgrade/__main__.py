@@ -18,12 +18,12 @@ import click
 
 from benchmarks import commits
 from tests import patient_httpx as httpx
-from tests.rolling_upgrade import echoes, orders, orders_client, tallies, trips, wallets
+from tests.rolling_upgrade import echoes, letters, orders, orders_client, tallies, trips, wallets
 from tests.rolling_upgrade.cluster import NODES, RETRYABLE, TIMEOUT_S, Cluster
 from tests.rolling_upgrade.neighbour_workloads import Echoes, Trips
 from tests.rolling_upgrade.orders_workload import Orders
 from tests.rolling_upgrade.system_workloads import Checkouts, InstantPayments
-from tests.rolling_upgrade.workloads import Payments, Tallies, Wallets
+from tests.rolling_upgrade.workloads import DeadLetters, Payments, Tallies, Wallets
 from tests.waiting import pause_up_to, until
 
 WORKLOADS = {
@@ -33,6 +33,7 @@ WORKLOADS = {
     "payments": Payments,
     "echoes": Echoes,
     "trips": Trips,
+    "letters": DeadLetters,
     "instant": InstantPayments,
     "checkouts": Checkouts,
 }
@@ -152,7 +153,7 @@ async def check(cluster, load):
 
 async def run(name, old_tree, partitions, calls, rate, drains):
     folder = Path(tempfile.mkdtemp(prefix="ropewalk-upgrade-"))
-    for module in (tallies, wallets, orders, orders_client, echoes, trips):
+    for module in (tallies, wallets, orders, orders_client, echoes, trips, letters):
         shutil.copy(module.__file__, folder)
     click.echo(f"{name}: after a failure, the logs stay in {folder}.")
     arguments = WORKLOADS[name].command.format(partitions=partitions).split()

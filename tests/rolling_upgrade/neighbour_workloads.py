@@ -100,7 +100,7 @@ class Echoes(WithNeighbours):
 class Trips(WithNeighbours):
     """Sagas that complete or are compensated."""
 
-    command = "serve trips:service --partitions {partitions}"
+    command = "serve trips:service"
     weight = 2
     kinds_of_work = ("task",)
 

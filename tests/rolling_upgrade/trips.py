@@ -35,7 +35,11 @@ TRIP = Saga(
     ],
 )
 
-service = with_sagas(Service.keyed("trips", commands=Trip, value=int, apply=lambda *_: Applied(None)), TRIP)
+service = with_sagas(
+    Service.keyed("trips", commands=Trip, value=int, apply=lambda *_: Applied(None)),
+    TRIP,
+    partitions=int(os.environ.get("TALLY_PARTITIONS", "1")),
+)
 
 
 async def call_provider(task: TaskView) -> str:

@@ -3,6 +3,7 @@
 A call's number determines its request and its key, so a second call with that number is a retry.
 """
 
+import re
 from abc import ABC, abstractmethod
 from collections import Counter
 from itertools import count
@@ -98,6 +99,28 @@ class Wallets(Workload):
         balances = await self.cluster.read(node, "/wallets/queries/balances", {})
         deliveries = await self.cluster.read(node, "/audit/queries/deliveries", {})
         return balances["answer"] | deliveries["answer"]
+
+
+class DeadLetters(Workload):
+    """More dead letters than a snapshot of 0.8.0 can list."""
+
+    command = "serve letters:app"
+    weight = 5
+    earlier = range(-2_000, 0)
+
+    async def prepare(self):
+        for first in self.earlier[::100]:
+            await self.cluster.send(0, "/commands/post", {"numbers": [*range(first, first + 100)]}, str(first))
+
+    async def call(self, node, number):
+        return (await self.cluster.send(node, "/commands/post", {"numbers": [number]}, f"call-{number}"))["reply"]
+
+    def expected(self, replies):
+        return dict.fromkeys([*self.earlier, *replies], 1)
+
+    async def observed(self, node):
+        letters = await self.cluster.read_all(node, "/aside")
+        return Counter(int(re.search(r"letter (-?\d+)", each["error"])[1]) for each in letters)
 
 
 def routings_on(shards, partitions):
