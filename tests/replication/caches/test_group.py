@@ -55,19 +55,20 @@ def test_an_edge_knows_another_node_if_its_own_is_killed_a_second_after_finding_
 
 
 def test_a_node_that_misses_the_first_lookups_is_a_seed_within_two_seconds() -> None:
-    async def main() -> list[str]:
+    async def main() -> None:
         seeds: list[str] = []
+        now_s = asyncio.get_running_loop().time
 
         async def look_up() -> list[SimpleNamespace]:
-            is_busy = asyncio.get_running_loop().time() < 1.0
+            is_busy = now_s() < 1.0
             return [] if is_busy else [SimpleNamespace(url="http://10.0.0.2:8080")]
 
         cluster = SimpleNamespace(url="http://10.0.0.1:8080", members=look_up)
         async with background_tasks(_find_others(SimpleNamespace(join=seeds.extend), cluster)):
-            await asyncio.sleep(2.0)
-        return seeds
+            assert await until(lambda: seeds) == ["10.0.0.2:8080"]
+            assert now_s() < 2.0
 
-    assert set(run_virtual(main())) == {"10.0.0.2:8080"}
+    run_virtual(main())
 
 
 def test_an_edge_that_stops_says_so_first_and_then_leaves() -> None:
