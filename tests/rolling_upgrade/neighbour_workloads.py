@@ -19,11 +19,11 @@ class WithNeighbours(Workload):
 
     def __init__(self, cluster):
         super().__init__(cluster)
-        self.programs, self.notes = [], cluster.folder / "workers"
+        self.programs, self.notes = {}, cluster.folder / "workers"
         self.notes.mkdir()
 
     def start(self, release, role, *arguments):
-        self.programs.append(self.cluster.spawn(f"{release}-{role}", release, *arguments))
+        self.programs[release, role] = self.cluster.spawn(f"{release}-{role}", release, *arguments)
 
     async def after_upgrade(self, node):
         if node == NODES[0]:
@@ -35,7 +35,7 @@ class WithNeighbours(Workload):
         assert self.have_all_worked(), f"Since the last upgrade, there was only {[*self.notes.iterdir()]}."
 
     def have_all_worked(self):
-        assert all(each.poll() is None for each in self.programs), "A worker or an outpost has exited."
+        assert all(each.poll() is None for each in self.programs.values()), "A worker or an outpost has exited."
         wanted = {f"{kind} by {release}-worker" for kind in self.kinds_of_work for release in RELEASES}
         return wanted == {note.name for note in self.notes.iterdir()}
 
@@ -76,6 +76,13 @@ class Echoes(WithNeighbours):
         await until(are_all_counted, every_s=1, limit_s=TIMEOUT_S)
         assert await self.listed(reverse=False) == rows
         assert await self.listed(reverse=True) == rows[::-1]
+
+    async def finish(self):
+        """Stop the old worker. It can't continue a run with unread signals, and may win most races for it."""
+        if worker := self.programs.get(("old", "worker")):
+            await until(self.have_all_worked, every_s=0.2, limit_s=TIMEOUT_S)
+            del self.programs["old", "worker"]
+            worker.terminate()
 
     async def listed(self, *, reverse):
         """Read an index, each page from another node."""
