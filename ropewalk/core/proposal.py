@@ -284,6 +284,24 @@ class Proposal:
         evaluation.check_reads()
         return len(recorded) - before + len(self.waiters)
 
+    def are_new(self, requests: Sequence[Request]) -> bool:
+        """Return True if none of these requests can be a retry."""
+        ids = [each.id for each in requests if each.id != NO_ID]
+        return (
+            RekeyedRequest not in map(type, requests)
+            and len(set(ids)) == len(ids)
+            and self._own.keys().isdisjoint(ids)
+            and self._unapplied.keys().isdisjoint(ids)
+            and not self._replies.store.get_all(ids)
+        )
+
+    def add_answered(self, requests: Sequence[Request], summaries: Sequence[bytes], replies: Sequence[bytes]) -> None:
+        """Add requests that `are_new`, and whose results the evaluation has just taken without running them."""
+        own, recorded = self._own, self.requests
+        for request, summary, reply in zip(requests, summaries, replies, strict=True):
+            own[request.id] = summary, reply
+            recorded.append(attributed(Request(request.id, summary), request.caller))
+
     @property
     def waiting(self) -> WaitingEvaluation:
         """The waiting commands of an evaluation that has them."""

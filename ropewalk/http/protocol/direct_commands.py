@@ -101,7 +101,9 @@ class DirectCommands:
     def _submit(self) -> None:
         arrived, self._arrived, self._timer = self._arrived, [], None
         self._untraced += len(arrived)
-        may_trace = self.unanswered + len(arrived) < _CROWD or self._untraced >= _UNTRACED_REQUESTS
+        # If one record has answered all callers, the first to return are still a part of the crowd.
+        callers = max(self._callers, self.unanswered + len(arrived))
+        may_trace = callers < _CROWD or self._untraced >= _UNTRACED_REQUESTS
         if may_trace and (samples := arrived[-1].route.samples) is not None and samples.is_due:
             traced, self._untraced = arrived.pop(), 0
             traced.responder.decline(traced)

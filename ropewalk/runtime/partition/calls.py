@@ -14,7 +14,7 @@ Checked by: tests/runtime/partition/test_calls.py, ropewalk.testing.simulation.s
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from math import inf
 from typing import Any, Final
 
@@ -36,6 +36,7 @@ from ropewalk.observability.traces import CONTEXTS_ONLY, contexts_of, is_tracing
 from ropewalk.runtime.arguments import as_logged_caller
 from ropewalk.runtime.handles import Answers
 from ropewalk.runtime.partition.checkpoints import LogHold
+from ropewalk.runtime.partition.group_commit import PEAK_MAX
 
 _LEAST_IS_FORGOTTEN: Final = 1.01
 """The factor by which the shortest known apply time grows per record, in case the machine slows."""
@@ -157,6 +158,8 @@ class CallQueue:
         self.deadlines_passed = 0
         self.lingered_s = 0.0
         """How long the leader chose to wait before the next record to finish. That time is no sign of overload."""
+        self.peak_max = PEAK_MAX
+        """The most callers in progress that group commit takes into account."""
 
     @property
     def requests(self) -> int:
@@ -166,6 +169,15 @@ class CallQueue:
     @property
     def waiting(self) -> int:
         """Return the number of queued calls that are not yet in a record."""
+        return len(self._waiting)
+
+    def count_callers(self, calls: Collection[Call]) -> int:
+        """Return how many callers wait for these calls."""
+        return len(calls)
+
+    @property
+    def waiting_callers(self) -> int:
+        """The number of callers whose calls are not yet in a record."""
         return len(self._waiting)
 
     @property

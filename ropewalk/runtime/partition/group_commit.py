@@ -23,7 +23,7 @@ _PEAK_DECAY: Final = 0.99
 _MISS_WEIGHT: Final = 0.2
 """How far the target moves towards the size that a whole wait has reached."""
 
-_PEAK_MAX: Final = 64
+PEAK_MAX: Final = 64
 """A record costs as much as about four small commands, so waiting for more than 32 loses more than it saves."""
 
 
@@ -31,11 +31,18 @@ class GroupCommit:
     """The size at which a leader's next record is worth writing.
 
     `waiting` counts the calls and messages for that record. `is_urgent` ends a wait. `arrived` is set when either
-    may have changed.
+    may have changed. No record waits for more than half of `peak_max`.
     """
 
-    def __init__(self, arrived: asyncio.Event, *, waiting: Callable[[], int], is_urgent: Callable[[], bool]) -> None:
-        self._arrived, self._waiting, self._is_urgent = arrived, waiting, is_urgent
+    def __init__(
+        self,
+        arrived: asyncio.Event,
+        *,
+        waiting: Callable[[], int],
+        is_urgent: Callable[[], bool],
+        peak_max: int = PEAK_MAX,
+    ) -> None:
+        self._arrived, self._waiting, self._is_urgent, self._peak_max = arrived, waiting, is_urgent, peak_max
         self._loop, self._linger = asyncio.get_running_loop(), Linger()
         self._peak, self._last = 0.0, 0
         self._is_over = False
@@ -43,7 +50,7 @@ class GroupCommit:
     def note_record(self, size: int) -> None:
         """Note a committed record of `size` calls and messages, before it is answered."""
         self._last = size + self._waiting()
-        self._peak = max(min(self._last, _PEAK_MAX), self._peak * _PEAK_DECAY)
+        self._peak = max(min(self._last, self._peak_max), self._peak * _PEAK_DECAY)
 
     def delay_s(self) -> float:
         """Return the longest time for which the next record should wait, or 0 to write it now."""

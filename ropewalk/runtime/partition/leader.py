@@ -195,7 +195,9 @@ class Leader:
         self._written: Written | None = None
         self._held: list[_Applied] = []
         self._retention_due_s, self._forgets_early = 0.0, False
-        self._group_commit = GroupCommit(arrived, waiting=self._count_waiting, is_urgent=self._is_urgent)
+        self._group_commit = GroupCommit(
+            arrived, waiting=self._count_waiting, is_urgent=self._is_urgent, peak_max=self._calls.peak_max
+        )
         self._linger = Linger()
         self._must_evaluate = self._partition.evaluating is not None
         """True until an `Evaluating` machine has written its first record, which lets it migrate its state."""
@@ -485,7 +487,7 @@ class Leader:
     def _count_waiting(self) -> int:
         """Count the calls and messages for the next record. Calls that wait for locks can't fill it."""
         letters = self._mail.letters_waiting if self._has_mail else 0
-        return self._calls.waiting + len(self._evaluator.ahead) + letters
+        return self._calls.waiting_callers + self._calls.count_callers(self._evaluator.ahead) + letters
 
     def _is_urgent(self) -> bool:
         """Return True if the loop must not linger before the next record."""
@@ -660,7 +662,8 @@ class Leader:
             self._refuse(deposed)
             raise deposed
         self._pipeline.records.popleft()
-        self._group_commit.note_record(len(oldest.calls) + (letters_in(oldest.arrivals) if oldest.arrivals else 0))
+        letters = letters_in(oldest.arrivals) if oldest.arrivals else 0
+        self._group_commit.note_record(self._calls.count_callers(oldest.calls) + letters)
         self._looked_at_s = oldest.began_s
         for reader in oldest.readers:
             if not reader.done():

@@ -162,6 +162,8 @@ class AttemptedBatch(msgspec.Struct, frozen=True):
 
     names: list[str]
     outcomes: list[Attempt | Verdict]
+    summaries: list[bytes]
+    """The checksums of the commands that have an attempt: see `core.proposal`."""
 
 
 class Attempter:
@@ -188,7 +190,7 @@ class Attempter:
 
     def run(self, requests: Sequence[Request], time_ns: int, is_paused: Callable[[str], bool]) -> AttemptedBatch:
         """Run at least the first of the requests. Each sees the writes of those before it. Raises DamagedFile."""
-        batch, tables = AttemptedBatch([], []), self._current_tables()
+        batch, tables = AttemptedBatch([], [], []), self._current_tables()
         record = AppEvaluation(self._state, tables or {}, time_ns=time_ns, follows=START)
         unchanged = self._other_state(self._runner.new_transaction(record.store, None))
         commands = record.code.commands
@@ -210,6 +212,8 @@ class Attempter:
                         outcome = self._attempt(record, request, call.name, unchanged)
                     batch.names.append("" if function is None else call.name)
                     batch.outcomes.append(outcome)
+                    if isinstance(outcome, Attempt):
+                        batch.summaries.append(checksum(record.canonical(request.command)))
                     if record.size >= _BATCH_BYTES_MAX or (
                         monotonic() >= ends_s and thread_time() >= processor_ends_s
                     ):

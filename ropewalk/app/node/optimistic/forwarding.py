@@ -12,6 +12,7 @@ from typing import Final, cast
 import msgspec
 
 from ropewalk.app.node.optimistic.attempts import AttemptedBatch, Attempter
+from ropewalk.app.node.optimistic.merging import merged
 from ropewalk.app.node.optimistic.messages import MARK, Attempt, ReadSlice, SubmitAttempts, Validated, Verdict
 from ropewalk.app.node.optimistic.shared_memory import Announcements, ChangesLost
 from ropewalk.app.node.optimistic.store_copy import Slice, StoreCopy
@@ -168,8 +169,11 @@ class AttemptingPartition(RemotePartition):
         if slot is None and not clock_readers:
             time_ns = 0
 
+        whole = None if None in attempts else merged(cast(list[Attempt], attempts), batch.summaries)
+        encoded = msgspec.Raw(msgspec.msgpack.encode(attempts))
+
         def encode(plain: wire.SubmitEach) -> bytes:
-            return MARK + wire.encode(SubmitAttempts(plain, attempts, attempter.schema, time_ns, slot))
+            return MARK + wire.encode(SubmitAttempts(plain, encoded, whole, attempter.schema, time_ns, slot))
 
         return len(attempts), BatchCodec(encode, partial(self._outcomes_of, batch, attempter))
 

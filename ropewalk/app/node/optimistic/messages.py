@@ -64,11 +64,27 @@ class Attempt(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The bytes that its writes and effects add to a record."""
 
 
+class MergedAttempts(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The attempts of all requests of a batch. `whole` has their reads of the copy, and their writes."""
+
+    whole: Attempt
+    summaries: list[bytes]
+    """The checksum of each command, by which a retry is recognized."""
+    replies: list[bytes]
+    effects: dict[int, tuple[list[Event], list[Message]]]
+    """The events and messages of the requests that have any, by index."""
+    returned: dict[str, int]
+    refused: dict[str, int]
+    """The number of calls with each outcome, by function."""
+
+
 class SubmitAttempts(msgspec.Struct, frozen=True, array_like=True, tag=True):
     """A batch of requests, with an attempt or None for each. The result is `Validated`, or that of `batch` alone."""
 
     batch: SubmitEach
-    attempts: list[Attempt | None]
+    attempts: msgspec.Raw
+    """For `ATTEMPTS`. The leader decodes them only if it doesn't take `merged`."""
+    merged: MergedAttempts | None
     schema: bytes
     """The checksum of the stored schema under which they ran."""
     time_ns: int
@@ -95,4 +111,5 @@ class ReadSlice(msgspec.Struct, frozen=True, array_like=True, tag=True):
     is_first: bool
 
 
+ATTEMPTS: Final = msgspec.msgpack.Decoder(list[Attempt | None])
 REQUESTS: Final = msgspec.msgpack.Decoder(SubmitAttempts | ReadSlice)

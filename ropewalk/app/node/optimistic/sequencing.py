@@ -14,7 +14,7 @@ Nothing is held while no function reads the clock. The record's time is always t
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from heapq import heappop, heappush
 from itertools import count, groupby
 from typing import Any, Final, cast
@@ -51,7 +51,9 @@ class BatchCall(Call, eq=False):
         position: Position,
         errors: Mapping[Failure, BaseException] | None = None,
     ) -> None:
-        outcomes: list[Any] = [error_of([each], errors) if isinstance(each, Failure) else each for each in replies]
+        outcomes: Any = replies
+        if Failure in map(type, replies):
+            outcomes = [error_of([each], errors) if isinstance(each, Failure) else each for each in replies]
         self.answer(Answers(outcomes, position))
 
 
@@ -67,6 +69,8 @@ class TimeOrderedQueue(CallQueue):
         self._event_loop = asyncio.get_running_loop()
         super().__init__(bounds, now_s=self._event_loop.time, arrived=arrived)
         self._announcements, self._time_ns = announcements, time_ns
+        self._requests_floor = ADMISSION_FLOOR * announcements.workers
+        """The requests in progress that are always admitted: for each worker, as many as for a process alone."""
         self._held: list[tuple[int, int, list[Call], bool]] = []
         """A heap of the calls that wait for an earlier batch: their time, a number, and whether they need it."""
         self._numbers = count()
@@ -75,6 +79,20 @@ class TimeOrderedQueue(CallQueue):
         self._timed: deque[tuple[int, Call]] = deque()
         """The batches in the queue that need their time, and have not run yet."""
         self._recheck: asyncio.TimerHandle | None = None
+        # An attempt costs a fraction of a run, so a record pays off only with that many more of them.
+        self.peak_max *= announcements.workers
+
+    def count_callers(self, calls: Collection[Call]) -> int:
+        return sum([len(call.requests) if isinstance(call, BatchCall) else 1 for call in calls])
+
+    @property
+    def waiting_callers(self) -> int:
+        return self.count_callers(self._waiting)
+
+    @property
+    def fills_record(self) -> bool:
+        requests_max = min(self._requests_floor, self._bounds.batch_requests_max)
+        return super().fills_record and 2 * self._requests >= requests_max
 
     def next_time_ns(self) -> int:
         """Return the time for the next call: the clock's, but no later than that of a batch that has yet to run."""
@@ -111,10 +129,11 @@ class TimeOrderedQueue(CallQueue):
         if not isinstance(requests, AttemptedRequests):
             return super().admit(requests, vet, deadline_s=deadline_s, priority=priority)
         self._check_room(len(requests), priority)
-        for request, attempt in zip(requests, requests.attempts, strict=True):
-            # A worker has the leader's code, and attempts only what callers may send.
-            if attempt is None:
-                vet(request.command)
+        # A worker has the leader's code, and attempts only what callers may send.
+        if requests.merged is None:
+            for request, attempt in zip(requests, requests.attempts, strict=True):
+                if attempt is None:
+                    vet(request.command)
         self.offer(call := BatchCall(requests, self._now_s() + deadline_s, self._event_loop.create_future()))
         return call
 
@@ -133,8 +152,8 @@ class TimeOrderedQueue(CallQueue):
         super().fail_all(waiting=waiting, in_flight=in_flight)
 
     def _check_room(self, count: int, priority: Priority) -> None:
-        # A refusal would waste the workers' runs. So each may have as many calls in progress as a process alone.
-        if self._requests + count > ADMISSION_FLOOR * self._announcements.workers:
+        # A refusal would waste the workers' runs.
+        if self._requests + count > self._requests_floor:
             super()._check_room(count, priority)
 
     def _drop_gone(self) -> None:
@@ -213,18 +232,30 @@ class BatchEvaluator(Evaluator):
             if has_stood and not evaluation.move_to(self._time_ns()):
                 break
             part, before = [*group], len(self.ahead)
-            if batch_call is not None:
-                evaluation.use_attempts(cast(AttemptedRequests, batch_call.requests))
-            try:
+            if batch_call is None:
                 super()._run(proposal, part)
-            finally:
-                evaluation.use_attempts(None)
+            else:
+                self._run_batch(proposal, batch_call)
             done += len(part)
             if left := len(part) - (len(self.ahead) - before):
                 queue.put_back_behind(left, calls[done:])
                 return
             has_stood = queue.note_run(part[0])
         queue.put_back(calls[done:])
+
+    def _run_batch(self, proposal: Proposal, call: Call) -> None:
+        evaluation, batch = cast(ValidatingEvaluation, proposal.evaluation), cast(AttemptedRequests, call.requests)
+        merged = batch.merged
+        if merged is not None and proposal.are_new(batch) and evaluation.take_merged(batch, merged):
+            proposal.add_answered(batch, merged.summaries, merged.replies)
+            self.ahead.append(call)
+            self.has_begun = True
+            return
+        evaluation.use_attempts(batch)
+        try:
+            super()._run(proposal, [call])
+        finally:
+            evaluation.use_attempts(None)
 
     def _divide(self, call: Call) -> bool:
         """Have a batch's requests queued one by one, and return True. After a split, each may wait for locks."""

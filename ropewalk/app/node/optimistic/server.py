@@ -129,7 +129,7 @@ class AttemptServer(RpcServer):
                 return self._begin_attempts(request)
             except Overloaded as error:
                 # Without their attempts, some requests might be admitted, and would only add to the load.
-                return ready_response(self._returned([self._raised(error)] * len(request.attempts)))
+                return ready_response(self._returned([self._raised(error)] * len(request.batch.requests)))
             except RopewalkError:
                 # The refusal may be for one request.
                 pass
@@ -150,7 +150,7 @@ class AttemptServer(RpcServer):
     def _begin_attempts(self, request: SubmitAttempts) -> "asyncio.Future[bytes]":
         batch, connection, node = request.batch, ClientConnection(), CALLER.get()
         plain = join_forwarded(batch.requests, batch.callers) if batch.callers else batch.requests
-        requests = AttemptedRequests(plain, request.attempts, request.schema, request.time_ns)
+        requests = AttemptedRequests(plain, request)
         self._forget(batch.acknowledged)
         before = CALLER.set(connection)
         try:

@@ -94,6 +94,8 @@ class Announcements:
     def __init__(self, workers: int) -> None:
         self.workers = workers
         self._times_ns = memoryview(mmap(-1, workers * _SLOTS_PER_WORKER * _WORD_BYTES)).cast("q")
+        self._none = self._times_ns.tobytes()
+        """The slots' bytes without any announcement, as they are while no function reads the clock."""
         self._count = 0
         """How many batches this process has announced."""
 
@@ -111,4 +113,6 @@ class Announcements:
 
     def earliest_ns(self, since_ns: int, default_ns: int) -> int:
         """Return the earliest announced time from `since_ns` on, but at most `default_ns`."""
+        if self._times_ns.tobytes() == self._none:
+            return default_ns
         return min([default_ns, *filter(max(since_ns, 1).__le__, self._times_ns)])

@@ -5,6 +5,7 @@ of each, the attempt's outcome is one that the leader's own run could have had.
 """
 
 from collections.abc import Sequence
+from functools import cached_property
 from typing import Final
 
 from ropewalk.app.database import messages
@@ -12,7 +13,7 @@ from ropewalk.app.database.limits import RECORD_RESULT_BYTES
 from ropewalk.app.database.store.schema import SCHEMA
 from ropewalk.app.database.store.total_pages import read_totals
 from ropewalk.app.database.transactions.queue import due_ns_of
-from ropewalk.app.node.optimistic.messages import Attempt, PageRead, Verdict
+from ropewalk.app.node.optimistic.messages import ATTEMPTS, Attempt, MergedAttempts, PageRead, SubmitAttempts, Verdict
 from ropewalk.app.state_machine.execution.evaluation import AppEvaluation
 from ropewalk.core.callers import Caller
 from ropewalk.core.codec import checksum
@@ -31,12 +32,16 @@ class AttemptedRequests(list[Request]):
     The leader sets their `verdicts`. One with `RECORD_FULL` has not run, and must be queued again.
     """
 
-    def __init__(
-        self, requests: Sequence[Request], attempts: Sequence[Attempt | None], schema: bytes, time_ns: int
-    ) -> None:
+    def __init__(self, requests: Sequence[Request], message: SubmitAttempts) -> None:
         super().__init__(requests)
-        self.attempts, self.schema, self.time_ns = attempts, schema, time_ns
+        self.merged, self.schema, self.time_ns = message.merged, message.schema, message.time_ns
+        self._encoded = message.attempts
         self.verdicts = bytearray(len(requests))
+
+    @cached_property
+    def attempts(self) -> list[Attempt | None]:
+        """The attempt of each request."""
+        return ATTEMPTS.decode(self._encoded)
 
 
 class ValidatingEvaluation(AppEvaluation):
@@ -46,7 +51,7 @@ class ValidatingEvaluation(AppEvaluation):
     _indexes: dict[int, int]
     """Each request's index in `_batch`, by the `id` of its command. Equal commands may have different callers."""
     _has_schema = False
-    """True if the attempts of `_batch` ran under this record's schema, and nothing else is going on."""
+    """True if the last batch's attempts ran under this record's schema, and nothing else is going on."""
 
     def move_to(self, time_ns: int) -> bool:
         """Set the time of the next commands, and return True. Return False if they belong into a later record."""
@@ -64,8 +69,27 @@ class ValidatingEvaluation(AppEvaluation):
         if batch is not None:
             batch.verdicts[:] = bytes(len(batch))
             self._indexes = {id(request.command): index for index, request in enumerate(batch)}
-            is_plain = self.is_routine and not self._may_reroute and not self._leader.applied.is_from_04
-            self._has_schema = is_plain and batch.schema == checksum(self.store.get(SCHEMA) or b"")
+            self._check_schema(batch)
+
+    def take_merged(self, batch: AttemptedRequests, merged: MergedAttempts) -> bool:
+        """Take all attempts of a batch of new requests, and return True. Or take none, and return False."""
+        replies, reply_bytes = self.results.replies, sum(map(len, merged.replies))
+        if self.is_full or self.size + merged.whole.size + reply_bytes >= RECORD_RESULT_BYTES:
+            return False
+        self._check_schema(batch)
+        if self._validate(merged.whole, batch.time_ns) is not _VALID:
+            return False
+        self._write(merged.whole)
+        for index, effects in merged.effects.items():
+            self.keep_effects(*effects, cause=len(replies) + index + 1)
+        for name, count in merged.returned.items():
+            self.function_meters[name].returned += count
+        for name, count in merged.refused.items():
+            self.function_meters[name].refused += count
+        replies.extend(merged.replies)
+        self.size += reply_bytes
+        batch.verdicts[:] = [_VALID] * len(batch)
+        return True
 
     def run(
         self, command: bytes, caller: Caller | None = None, waiter: Waiter | None = None, request_id: bytes = NO_ID
@@ -81,6 +105,10 @@ class ValidatingEvaluation(AppEvaluation):
                 if verdict is _VALID:
                     return self._take(attempt)
         return super().run(command, caller, waiter, request_id)
+
+    def _check_schema(self, batch: AttemptedRequests) -> None:
+        is_plain = self.is_routine and not self._may_reroute and not self._leader.applied.is_from_04
+        self._has_schema = is_plain and batch.schema == checksum(self.store.get(SCHEMA) or b"")
 
     def _validate(self, attempt: Attempt, time_ns: int) -> Verdict:
         if not self._has_schema:
@@ -98,18 +126,22 @@ class ValidatingEvaluation(AppEvaluation):
             return read_totals(self.store, page.start, page.stop or b"", page.limit) == page.rows
         return self.store.page(page.start, page.stop, limit=page.limit, reverse=page.reverse) == page.rows
 
-    def _take(self, attempt: Attempt) -> bytes:
-        store, reply = self.store, attempt.reply
+    def _write(self, attempt: Attempt) -> None:
+        store = self.store
         store.writes.update(attempt.writes)
         if attempt.added_rows is not None:
             for key, added in attempt.added_rows.items():
                 store.writes[key] = b"%d" % (int(store.get(key) or 0) + added)
+        self.size += attempt.size
+
+    def _take(self, attempt: Attempt) -> bytes:
+        reply = attempt.reply
+        self._write(attempt)
         if attempt.effects is not None:
             self.keep_effects(*attempt.effects, cause=len(self.results.replies) + 1)
         if reply.startswith(messages.RESULT):
             self.function_meters[attempt.name].returned += 1
         else:
             self.function_meters[attempt.name].refused += 1
-        self.size += attempt.size
         self.reply(reply)
         return reply

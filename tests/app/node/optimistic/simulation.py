@@ -133,20 +133,27 @@ class FaultyTransport(MemoryRpcTransport):
         return await super().ask(name, request, deadline_s=deadline_s)
 
 
-def simulate(seed, *, has_faults=True, mix=MIX, batches=25):
+def simulate(seed, *, has_faults=True, mix=MIX, batches=25, load=0):
     """Raise AssertionError unless all answers are those of the serial run. Return the calls by outcome."""
-    return run_virtual(_simulate(Random(seed), has_faults, mix, batches))
+    return run_virtual(_simulate(Random(seed), has_faults, mix, batches, load))
 
 
-async def _simulate(random, has_faults, mix, batches):
+async def _simulate(random, has_faults, mix, batches, load):
     loop, log, calls, skews_ns = virtual_loop(), [], [], [0] * WORKERS
-    run, catch_up = ValidatingEvaluation.run, StoreCopy.catch_up
+    loop.simulated_load = load
+    run, take_merged, catch_up = ValidatingEvaluation.run, ValidatingEvaluation.take_merged, StoreCopy.catch_up
 
     def logging_run(record, command, caller=None, waiter=None, request_id=b""):
         reply = run(record, command, caller, waiter, request_id)
         if reply is not None or b"fail" in command:
             log.append((request_id, record.time_ns))
         return reply
+
+    def logging_take_merged(record, batch, merged):
+        is_taken = take_merged(record, batch, merged)
+        if is_taken:
+            log.extend((each.id, record.time_ns) for each in batch)
+        return is_taken
 
     def faulty_catch_up(copy):
         if not has_faults or random.random() < 0.7:
@@ -175,6 +182,7 @@ async def _simulate(random, has_faults, mix, batches):
     async with AsyncExitStack() as stack:
         patches = stack.enter_context(pytest.MonkeyPatch.context())
         patches.setattr(ValidatingEvaluation, "run", logging_run)
+        patches.setattr(ValidatingEvaluation, "take_merged", logging_take_merged)
         patches.setattr(StoreCopy, "catch_up", faulty_catch_up)
         nodes = []
         for number in range(WORKERS):

@@ -10,6 +10,8 @@ from ropewalk.app.database.transactions.transaction import current
 from ropewalk.app.node.optimistic import attempts
 from ropewalk.app.node.optimistic.attempts import RecordingTransaction
 from ropewalk.app.node.optimistic.validation import ValidatingEvaluation
+from ropewalk.core.proposal import Proposal
+from ropewalk.runtime.partition.group_commit import GroupCommit
 from tests.app.node.optimistic import bank
 from tests.app.node.optimistic.simulation import simulate
 
@@ -99,3 +101,26 @@ def test_canary_a_skipped_check_gives_a_wrong_answer(unchecked, monkeypatch):
     monkeypatch.setattr(ValidatingEvaluation, "_validate", careless)
     with pytest.raises(AssertionError, match="An answer differs from the serial run's"):
         simulate(0)
+
+
+def test_canary_a_merged_batch_with_an_unnoticed_retry_runs_it_twice(monkeypatch):
+    monkeypatch.setattr(Proposal, "are_new", lambda *_: True)
+    with pytest.raises(AssertionError, match="A request has run twice"):
+        simulate(0, has_faults=False, mix={"transfer": 1})
+
+
+def test_group_commit_counts_each_caller_of_a_batch(monkeypatch):
+    note_record, sizes = GroupCommit.note_record, []
+
+    def noting(group_commit, size):
+        sizes.append(size)
+        note_record(group_commit, size)
+
+    monkeypatch.setattr(GroupCommit, "note_record", noting)
+    outcomes = simulate(0, has_faults=False, mix={"transfer": 1})
+    assert sum(sizes) >= outcomes.total() > 2 * len(sizes)
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_the_answers_are_those_of_a_serial_run_while_the_leader_waits_for_batches(seed):
+    assert simulate(seed, load=6)["stamp", "valid"]
