@@ -86,9 +86,7 @@ def test_every_command_and_every_option_is_in_the_reference() -> None:
     page = reference("command-line.md")
     for name, command in commands(main, "ropewalk"):
         assert f"## {name}\n" in page
-        # A release keeps what it has documented, so this one stays hidden until its figures are known.
-        shown = [each for each in command.params if isinstance(each, click.Option) and each.name != "optimistic"]
-        options = [option for each in shown for option in each.opts]
+        options = [option for each in command.params for option in each.opts if isinstance(each, click.Option)]
         assert [option for option in options if f"`{option}" not in page] == []
 
 

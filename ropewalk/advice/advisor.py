@@ -59,6 +59,11 @@ from ropewalk.plugins import load as load_plugin
 
 Placement = Literal["centralised", "distributed"]
 
+_OPTIMISTIC: Final = (
+    "For an app, also try one partition with --optimistic. It helps with small or slow commands on unrelated rows, "
+    "and not with hot rows, large transactions, few callers or starved cores."
+)
+
 STAGES: Final = (
     "one process",
     "one machine with several workers",
@@ -443,6 +448,8 @@ def _setup(case: Case) -> str:
         steps.append(f"Start an app with --partitions {size.partitions}; a service declares them.")
     if size.workers > size.partitions:
         steps.append("The extra workers are for HTTP, although `serve` warns of them.")
+    if size.nodes == 1 and size.workers > 1 and not case.has_sites and not case.workload.system:
+        steps.append(_OPTIMISTIC)
     return " ".join(steps)
 
 

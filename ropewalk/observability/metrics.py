@@ -236,7 +236,7 @@ class _AttemptCollector(Collector):
         for app, counts in APP_ATTEMPTS.copy().items():
             for labels, count in counts().items():
                 family.add_metric([app, *labels], count)
-        return [family] if APP_ATTEMPTS else []
+        return [family]
 
 
 REGISTRY.register(_AttemptCollector())

@@ -26,6 +26,14 @@ NEAR_A_SPLIT = st.fixed_dictionaries(
 )
 
 
+def test_only_one_machine_with_several_workers_is_advised_to_try_optimistic_ones():
+    designs = [
+        advise(workload_of(BANKS | stated, name="a"), TYPICAL).design
+        for stated in ({}, {"survive_region_loss": False, "write_pause_s": 3_600, "loss_s": 3_600, "code_ms": 1})
+    ]
+    assert [(each.nodes == 1, "--optimistic" in each.setup) for each in designs] == [(False, False), (True, True)]
+
+
 def contradictions(stated):
     """Yield the contradictions that a reader could find in the advice."""
     workload = workload_of(stated, name="a")

@@ -134,6 +134,14 @@ SUBJECTS: Final = (
         "callers as the single worker has.",
     ),
     Subject(
+        "Optimistic workers",
+        "optimistic optimistic-clock optimistic-new-order",
+        "An app with one partition on SQLite, served with `--optimistic`, against one process. Each worker has 64 "
+        "connections of wrk. A *bound* is one process's processor time for a command, divided by that of the busiest "
+        "of eight workers. It is no rate. Only the row `optimistic-clock` compares rates, with the best of two "
+        "to four workers.",
+    ),
+    Subject(
         "Splitting a running app",
         "split split-memory split-memory-idle",
         "Eight callers send HTTP requests without pause and without retries, and check every reply. One call in ten "

@@ -91,9 +91,9 @@ _spreading: Final = stacked(
     click.option(
         "--optimistic",
         is_flag=True,
-        hidden=True,
         envvar="ROPEWALK_OPTIMISTIC",
-        help="With --workers: let all workers run the commands of an app with one partition.",
+        help="With --workers: let all workers run the commands of an app with one partition. "
+        "ROPEWALK_OPTIMISTIC=1 does the same.",
     ),
     click.option(
         "--routers",

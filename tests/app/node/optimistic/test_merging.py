@@ -16,6 +16,7 @@ COMMANDS = [
     {"ranges": [(b"a", b"b")]},
     {"ranges": [(b"b", None)]},
     {"keys": [b"b"], "writes": {b"b": b"1"}, "added": 1},
+    {"writes": {b"a": b"1"}, "added": 1},
     {"keys": [COUNT]},
     {"writes": {COUNT: b"5"}},
 ]
