@@ -139,10 +139,11 @@ prove-cluster: compile  ## two hours of faults on real nodes: make prove-cluster
 			--html prove-$$system.html || exit 1; \
 	done
 	$(BIN)/python -m ropewalk prove payments --nodes 3 --fast-failover --for $(or $(SECONDS),300) --faults kill,stop,cut
-	for shape in "--nodes 1" "--nodes 3 --regions --split-to 10" "--nodes 1 --partitions 2 --workers 2 --split-to 8"; do \
+	for shape in "--nodes 1" "--nodes 3 --regions --split-to 10" "--nodes 1 --partitions 2 --workers 2 --split-to 8" \
+		"--nodes 1 --workers 4 --optimistic"; do \
 		$(BIN)/python -m tests.soak $$shape --for $(or $(SECONDS),600) || exit 1; \
 	done
-	for shape in workers "workers --routed" "nodes --routed" "workers --lone" "nodes --lone"; do \
+	for shape in workers "workers --routed" "nodes --routed" "workers --lone" "nodes --lone" optimistic; do \
 		$(BIN)/python -m tests.linearizable $$shape --for $(or $(SECONDS),120) || exit 1; \
 	done
 	$(BIN)/python -m tests.hosting
