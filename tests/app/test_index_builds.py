@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from ropewalk import App
+from ropewalk import App, Refuse
 from ropewalk.app.database.rows.behaviors import behavior_of
 from ropewalk.app.state_machine.deploys import index_build, migrations
 
@@ -16,6 +16,12 @@ class Note:
     id: int
     size: int
     tags: list[str]
+
+
+@dataclass
+class Label:
+    id: int
+    text: str
 
 
 def release(define=lambda _: None):
@@ -75,6 +81,39 @@ def test_a_unique_index_on_a_few_rows_does_not_pause_on_a_busy_machine(monkeypat
         test.restart(new.app)
         assert new.indexed.call_sync() == list(range(8))
     assert (len(steps) == 1) == is_one_step
+
+
+def test_a_new_unique_index_does_not_wait_for_the_backfill_of_another_table(monkeypatch):
+    def with_labels(is_indexed):
+        code = release(lambda notes: is_indexed and notes.index("size", name="new"))
+        labels = code.app.table(Label)
+        if is_indexed:
+            labels.unique("text")
+
+        @code.app.command
+        def label(id: int) -> None:
+            labels.add(Label(id, "red"))
+
+        return code, label
+
+    monkeypatch.setattr(migrations, "BACKFILL_ROWS", 1)
+    monkeypatch.setattr(migrations, "INDEX_BUILD_ROWS", 2)
+    (old, old_label), (new, new_label) = with_labels(False), with_labels(True)
+    tables, backfilled = [], migrations.backfilled
+
+    def noting(table, *arguments, **options):
+        tables.append(table.definition.name)
+        return backfilled(table, *arguments, **options)
+
+    with old.app.test() as test:
+        old.fill.call_sync(20)
+        old_label.call_sync(1)
+        monkeypatch.setattr(migrations, "backfilled", noting)
+        test.restart(new.app)
+        with pytest.raises(Refuse, match="unique index"):
+            new_label.call_sync(2)
+        assert new.indexed.call_sync() == list(range(20))
+    assert (tables[0], tables[-1]) == ("Label", "Note")
 
 
 @pytest.mark.parametrize("partitions", [1, 3])

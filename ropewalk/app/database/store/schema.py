@@ -388,8 +388,15 @@ class Schema(msgspec.Struct, frozen=True):
         )
 
     def due_backfill(self, time_ns: int) -> str | None:
-        """Return the table whose backfill takes the next step, or None."""
-        return next((name for name, due_ns in self._backfills_due_ns().items() if due_ns <= time_ns), None)
+        """Return the table whose backfill takes the next step, or None.
+
+        Unique indexes come first. Until they are ready, they admit duplicates or make commands wait.
+        """
+        due = [name for name, due_ns in self._backfills_due_ns().items() if due_ns <= time_ns]
+        for name in due:
+            if any(each.is_unique and not each.is_ready for each in self.tables[name].indexes.values()):
+                return name
+        return due[0] if due else None
 
     def _backfills_due_ns(self) -> dict[str, int]:
         backfills = {name: table.backfill for name, table in self.tables.items() if not table.is_unknown}
