@@ -78,7 +78,7 @@ class Echoes(WithNeighbours):
         assert await self.listed(reverse=True) == rows[::-1]
 
     async def finish(self):
-        """Stop the old worker. It can't continue a run with unread signals, and may win most races for it."""
+        """Stop the old worker. It can't run what the new one has given a backlog, and may win most races for it."""
         if worker := self.programs.get(("old", "worker")):
             await until(self.have_all_worked, every_s=0.2, limit_s=TIMEOUT_S)
             del self.programs["old", "worker"]

@@ -979,6 +979,7 @@ class _Run:
             terms=self._workflow.terms,
             open_waits=self._replay.open_waits(),
             drops_unread=self._workflow.drops_unread,
+            reads_backlog=True,
         )
 
     async def _until_steps_end(self) -> None:

@@ -24,7 +24,6 @@ from ropewalk.coordination.workflows.dispatch import WorkflowSettings, is_child_
 from ropewalk.coordination.workflows.large_values import SMALL_BYTES_MAX
 from ropewalk.coordination.workflows.limits import JOURNAL_PAGE_BYTES, JOURNAL_PAGE_MAX
 from ropewalk.coordination.workflows.messages import Forget, Note
-from ropewalk.coordination.workflows.rule_versions import UNREAD_SIGNALS_HAVE_A_BACKLOG
 from ropewalk.coordination.workflows.state import (
     SLOTS,
     ContinuedRun,
@@ -43,7 +42,7 @@ from ropewalk.core.keyed import Applied
 
 
 def next_run(
-    state: Mapping[str, Value], run: QueuedRun, note: Note, now_ns: int, settings: WorkflowSettings, version: int
+    state: Mapping[str, Value], run: QueuedRun, note: Note, now_ns: int, settings: WorkflowSettings
 ) -> Applied[Value]:
     """Return the change that replaces a run with its continuation."""
     id_, began_ns = note.id, max(now_ns, run.began_ns + 1)
@@ -55,7 +54,8 @@ def next_run(
     unread = [_carried(each, terms) for each in unread]
     digest = encode_value(terms) if terms else b""
     entries = [Entry(0, What.STARTED, "", 0, note.value, digest, run.workflow, stamp=note.stamp or UNSET)]
-    if version < UNREAD_SIGNALS_HAVE_A_BACKLOG:
+    uses_backlog = note.reads_backlog or run.backlog is not None
+    if not uses_backlog:
         entries += unread
     entries += [each for each in journal if each.what is What.CANCELLED]
 
@@ -96,7 +96,7 @@ def next_run(
     writes[key] = _continued(run, journal, key, now_ns)
     expiry = At(now_ns + settings.kept_s * 10**9, Forget(key, now_ns))
     applied: Applied[Value] = Applied(run.entries + 1, writes, [expiry])
-    if version < UNREAD_SIGNALS_HAVE_A_BACKLOG:
+    if not uses_backlog:
         return applied
     unread = [replace(each, before="", arrival=each.arrival_in(run.number)) for each in unread]
     return _with_backlog(state, applied, note, unread, now_ns)

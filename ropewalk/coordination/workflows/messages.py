@@ -183,6 +183,8 @@ class Note(msgspec.Struct, frozen=True, tag="workflow_note", omit_defaults=True,
     """Since version 10: the queued name that this wait is for."""
     drops_unread: bool = False
     """Since version 12: this continuation makes incidents of the unread signals whose names are not queued."""
+    reads_backlog: bool = False
+    """Since version 13: this continuation's worker knows the `backlog`. One of release 0.8.0 doesn't."""
 
 
 class Activation(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):

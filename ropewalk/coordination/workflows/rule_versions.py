@@ -24,8 +24,9 @@ from ropewalk.coordination.workflows.messages import (
     StartWithOptions,
     Timer,
 )
+from ropewalk.coordination.workflows.state import What
 
-VERSION: Final = 12
+VERSION: Final = 13
 """The newest version of the rules."""
 
 FUNCTIONS_RUN_AS_JOBS: Final = 2
@@ -88,9 +89,14 @@ UNREAD_SIGNALS_ARE_INDEXED: Final = 12
 REPEATED_STARTS_ARE_COMPARED: Final = 12
 """From this version, an enqueued start with other bytes from other code is one of the `repeated_starts`."""
 
+EARLIER_WORKERS_GET_NO_BACKLOG: Final = 13
+"""From this version, a continuation begins a `backlog` only if its worker could run the next run with one."""
+
 
 def as_of(command: Command | Timer | Message, version: int) -> Command | Timer | Message:
-    """Return a command without the fields of versions 8 and later that a leader of `version` has ignored."""
+    """Return a command with the fields of versions 8 and later as a leader of `version` has treated them."""
+    if version < EARLIER_WORKERS_GET_NO_BACKLOG and isinstance(command, Note) and command.what is What.CONTINUED:
+        command = msgspec.structs.replace(command, reads_backlog=version >= UNREAD_SIGNALS_HAVE_A_BACKLOG)
     if version < VALUES_MAY_BE_LARGE:
         command = _as_in_version_10(command)
     if version < SIGNALS_MAY_BE_QUEUED:

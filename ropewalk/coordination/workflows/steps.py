@@ -80,7 +80,7 @@ def apply_note(
             if run.state is not State.RUNNING:
                 # Such as by a pause. The activation after that continues the run.
                 return Applied(SUPERSEDED)
-            return continuation.next_run(state, run, command, now_ns, settings, version)
+            return continuation.next_run(state, run, command, now_ns, settings)
     slot = f"{what}{command.serial}" if command.serial else ""
     if what is What.STUCK:
         if run.stuck:

@@ -1,4 +1,4 @@
-"""The machine's rules of version 12: the backlog of unread signals, and the comparison of repeated starts."""
+"""The machine's rules of versions 12 and 13: the backlog of unread signals, and the comparison of repeated starts."""
 
 import pytest
 
@@ -74,6 +74,35 @@ def test_the_signals_that_version_11_has_carried_move_to_the_backlog() -> None:
     continue_(runs, job)
     assert len(journal(runs)) == 1
     assert [each.value for each in runs.view("r").journal[1:]] == [0, 1, "x"]
+
+
+def continue_by(runs: Runs, job: Enqueue, *, is_earlier_worker: bool) -> Enqueue:
+    runs.note(job, What.CONTINUED, value=encode_value(2), terms=TERMS, reads_backlog=not is_earlier_worker)
+    return runs.jobs.pop()
+
+
+@pytest.mark.parametrize(
+    ("version", "is_earlier_worker", "has_backlog"),
+    [(11, False, False), (12, True, True), (13, True, False), (13, False, True)],
+)
+def test_a_worker_of_release_0_8_can_run_the_runs_that_it_continues(
+    version: int, is_earlier_worker: bool, has_backlog: bool
+) -> None:
+    runs, job = started(version)
+    runs.apply([m.Answer("r", "said", 0), m.Answer("r", "late", "x")], [])
+    job = continue_by(runs, job, is_earlier_worker=is_earlier_worker)
+    is_readable = can_read(Poll("w", [], 1, 1, reads=11), LeasedJob(job.id, job.queue, job.arguments, 1, 1))
+    assert (is_readable, len(journal(runs))) == ((False, 1) if has_backlog else (True, 3))
+    assert [each.value for each in runs.view("r").journal[1:]] == [0, "x"]
+
+
+def test_a_backlog_is_kept_if_an_earlier_node_has_dropped_the_workers_mark() -> None:
+    runs, job = with_backlog(2)
+    runs.version = 13
+    runs.say(m.Answer("r", "other", "y"))
+    continue_by(runs, job, is_earlier_worker=True)
+    assert len(journal(runs)) == 1
+    assert [each.value for each in runs.view("r").journal[1:]] == [0, 1, "x", "y"]
 
 
 def test_a_repeated_note_fetches_no_second_signal() -> None:
@@ -166,5 +195,18 @@ def sample() -> bytes:
     runs.note(runs.jobs.pop(), What.COMPLETED)
     runs.now_ns += 2 * 86_400 * S
     runs.apply([], [])
+    log = [(batch, outcome.replies, outcome.sent, outcome.events) for batch, outcome in runs.log]
+    return encode_value((log, middle, parts, runs.machine.digest()))
+
+
+def sample_of_version_13() -> bytes:
+    """Return `stored/version-13.msgpack`."""
+    runs, job = started(13)
+    runs.apply([m.Answer("r", "said", 0), m.Answer("r", "late", "x")], [])
+    job = continue_by(runs, job, is_earlier_worker=True)
+    middle, parts = len(runs.log), runs.machine.save().parts
+    runs.say(m.Answer("r", "said", 1))
+    job = continue_by(runs, job, is_earlier_worker=False)
+    continue_by(runs, job, is_earlier_worker=True)
     log = [(batch, outcome.replies, outcome.sent, outcome.events) for batch, outcome in runs.log]
     return encode_value((log, middle, parts, runs.machine.digest()))
