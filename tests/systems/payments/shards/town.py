@@ -22,7 +22,6 @@ from ropewalk.systems.payments.ledger.layout import ACCOUNT, TRANSFER, get, ids_
 from ropewalk.systems.payments.ledger.statuses import TransferStatus
 from ropewalk.systems.payments.machine import PaymentsMachine
 from ropewalk.systems.payments.processing.limits import USUAL_STEPS, Steps
-from ropewalk.systems.payments.rule_versions import RULES
 from ropewalk.systems.payments.shards.limits import Patience
 from ropewalk.systems.payments.shards.messages import CreateTogether, Decided, GuardedAnswer, Outcome
 from ropewalk.systems.payments.shards.messages import encode as encode_between
@@ -68,7 +67,7 @@ class Shard:
     events: list[Event] = field(default_factory=list)
     wakes_at_ns: int | None = None
     position: int = 0
-    version: int = RULES
+    version: int = field(default_factory=lambda: PaymentsMachine.version)
 
     def __post_init__(self) -> None:
         self.machine = self._new()
