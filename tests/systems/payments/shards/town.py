@@ -67,10 +67,11 @@ class Shard:
     events: list[Event] = field(default_factory=list)
     wakes_at_ns: int | None = None
     position: int = 0
-    version: int = field(default_factory=lambda: PaymentsMachine.version)
+    version: int = field(init=False)
 
     def __post_init__(self) -> None:
         self.machine = self._new()
+        self.version = self.machine.version
 
     def _new(self) -> PaymentsMachine:
         return PaymentsMachine(
