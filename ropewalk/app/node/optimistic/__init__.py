@@ -10,7 +10,7 @@ This is optimistic concurrency control (Kung and Robinson, 1981), with validatio
     shared_memory   the leader's recent writes, and the times of the batches that workers are running
     store_copy      the leader's store, which publishes its changes, and a worker's copy of it
     attempts        a worker's run of a batch
-    merging         the attempts of a batch as one
+    merged_attempts the attempts of a batch as one
     forwarding      a worker's end of the RPC
     server          the leader's end of the RPC
     sequencing      the leader's queue, in the order of the batches' times

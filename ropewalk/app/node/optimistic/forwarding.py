@@ -12,7 +12,7 @@ from typing import Final, cast
 import msgspec
 
 from ropewalk.app.node.optimistic.attempts import AttemptedBatch, Attempter
-from ropewalk.app.node.optimistic.merging import merged
+from ropewalk.app.node.optimistic.merged_attempts import merged
 from ropewalk.app.node.optimistic.messages import MARK, Attempt, ReadSlice, SubmitAttempts, Validated, Verdict
 from ropewalk.app.node.optimistic.shared_memory import Announcements, ChangesLost
 from ropewalk.app.node.optimistic.store_copy import Slice, StoreCopy

@@ -3,7 +3,7 @@
 from itertools import product
 
 from ropewalk.app.database import messages
-from ropewalk.app.node.optimistic.merging import merged
+from ropewalk.app.node.optimistic.merged_attempts import merged
 from ropewalk.app.node.optimistic.messages import Attempt, PageRead
 
 COUNT = b"count"

@@ -1,7 +1,7 @@
 """The attempts of a batch as one, which the leader decodes, validates and logs at a fraction of their cost.
 
 Promise:    if the merged attempt is valid, so is each of its attempts in turn, and they have the same effects.
-Checked by: tests/app/node/optimistic/test_merging.py, test_simulation.py
+Checked by: tests/app/node/optimistic/test_merged_attempts.py, test_simulation.py
 """
 
 from collections import Counter
