@@ -9,6 +9,7 @@ import pytest
 from ropewalk import App, Refuse
 from ropewalk.app.database.rows.behaviors import behavior_of
 from ropewalk.app.state_machine.deploys import index_build, migrations
+from ropewalk.app.state_machine.spanning_commands import backfill
 
 
 @dataclass
@@ -114,6 +115,27 @@ def test_a_new_unique_index_does_not_wait_for_the_backfill_of_another_table(monk
             new_label.call_sync(2)
         assert new.indexed.call_sync() == list(range(20))
     assert (tables[0], tables[-1]) == ("Label", "Note")
+
+
+def test_a_table_that_becomes_replicated_does_not_wait_for_the_unique_index_of_another(monkeypatch):
+    old, new = release(), release(lambda notes: notes.unique("size", name="new"))
+    old.app.table(Label)
+    new.app.table(Label, replicated=True)
+    monkeypatch.setattr(migrations, "BACKFILL_ROWS", 1)
+    monkeypatch.setattr(migrations, "INDEX_BUILD_ROWS", 1)
+    tables, run_step = [], backfill._run
+
+    def noting(coordinator, command, table, *arguments):
+        tables.append("move" if table.schema.is_moving else table.definition.name)
+        return run_step(coordinator, command, table, *arguments)
+
+    with old.app.test(partitions=3) as test:
+        old.fill.call_sync(90)
+        monkeypatch.setattr(backfill, "_run", noting)
+        test.restart(new.app)
+        assert new.indexed.call_sync() == list(range(90))
+    after_move = tables[::-1].index("move")
+    assert tables[-after_move:].count("Note") > tables.count("Note") / 2
 
 
 @pytest.mark.parametrize("partitions", [1, 3])

@@ -390,9 +390,13 @@ class Schema(msgspec.Struct, frozen=True):
     def due_backfill(self, time_ns: int) -> str | None:
         """Return the table whose backfill takes the next step, or None.
 
-        Unique indexes come first. Until they are ready, they admit duplicates or make commands wait.
+        Moves come first, because replicated tables are small, and all calls that use a moving one wait. Unique
+        indexes are next. Until they are ready, they admit duplicates or make commands wait.
         """
         due = [name for name, due_ns in self._backfills_due_ns().items() if due_ns <= time_ns]
+        for name in due:
+            if self.tables[name].is_moving:
+                return name
         for name in due:
             if any(each.is_unique and not each.is_ready for each in self.tables[name].indexes.values()):
                 return name
