@@ -170,7 +170,7 @@ async def _simulate(random, has_faults, mix, batches, load):
             batch = [SentCall(_random_request(random, mix), loop.now_ns()) for _ in range(random.randint(1, 8))]
             batch += [SentCall(each.request, each.sent_ns) for each in calls[-1:] if random.random() < 0.3]
             calls.extend(batch)
-            await _submit(nodes[number], batch)
+            await submit(nodes[number], batch)
 
     async def no_wait(_):
         return
@@ -193,7 +193,9 @@ async def _simulate(random, has_faults, mix, batches, load):
 
             opening = open_nodes([service], open_engine("memory:"), clock_ns=clock_ns, worker=worker, check=False)
             nodes.append((await stack.enter_async_context(opening))["bank"])
-        await _submit(nodes[0], [SentCall(Request(b"0" * 16, _call("open_accounts", first=0, count=ACCOUNTS)), 0)])
+        await submit(
+            nodes[0], [SentCall(Request(b"0" * 16, encoded_call("open_accounts", first=0, count=ACCOUNTS)), 0)]
+        )
         log.clear()
         SHIPPED.clear()
         await asyncio.gather(*[send_batches(number) for number in range(WORKERS) for _ in range(2)])
@@ -202,17 +204,19 @@ async def _simulate(random, has_faults, mix, batches, load):
     return Counter(APP_ATTEMPTS.pop("bank")())
 
 
-def _call(name, **arguments):
+def encoded_call(name, **arguments):
     return msgspec.msgpack.encode(messages.Call(name, msgspec.json.encode(arguments)))
 
 
 def _random_request(random, mix):
     [name] = random.choices([*mix], [*mix.values()])
     account, other = random.sample(range(ACCOUNTS // 4 if name in ("note", "total") else ACCOUNTS), 2)
-    return Request(random.randbytes(16), _call(name, account=account, other=other, cents=random.randint(1, 80)))
+    return Request(
+        random.randbytes(16), encoded_call(name, account=account, other=other, cents=random.randint(1, 80))
+    )
 
 
-async def _submit(node, batch):
+async def submit(node, batch):
     ended = asyncio.Event()
 
     def on_outcomes(_, outcomes):
@@ -257,7 +261,7 @@ def _check_answers(calls, log):
 
 async def _check_data(partition, model):
     async def query(name, **arguments):
-        return msgspec.json.decode(messages.value_in((await partition.read(_call(name, **arguments))).answer))
+        return msgspec.json.decode(messages.value_in((await partition.read(encoded_call(name, **arguments))).answer))
 
     count = sum(map(len, model.notes.values()))
     assert await query("books") == [{str(key): cents for key, cents in model.cents.items()}, count, count]
