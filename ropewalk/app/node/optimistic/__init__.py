@@ -20,5 +20,6 @@ This is optimistic concurrency control (Kung and Robinson, 1981), with validatio
 Promise:    the answers are those of a serial run. A stale or damaged copy costs time only. Records keep their format.
             `app.now()` lies within its call, and never goes back along the log.
 Not given:  that a command runs once, or in the leader's process. Each worker has its own globals.
+            Any order between concurrent calls, even of one `Dispatch`: those that a full record leaves out run later.
 Checked by: tests/app/node/optimistic
 """
