@@ -244,6 +244,50 @@ def test_one_connection_too_many_is_refused_if_all_others_are_busy() -> None:
     run(story, connections_max=4)
 
 
+def test_a_new_connection_replaces_an_idle_one_while_a_refused_one_is_still_open() -> None:
+    async def story(service: Served) -> None:
+        busy = [await service.connect() for _ in range(4)]
+        for client in busy:
+            client.writer.write(HELD)
+        await service.holds(4)
+        assert (await (await service.connect()).answer()).status == 503
+        service.gate.set()
+        assert {(await client.answer()).body for client in busy} == {b"held"}
+        assert (await (await service.connect()).ask()).status == 200
+
+    run(story, connections_max=4)
+
+
+def test_a_connection_that_was_answered_in_this_turn_gets_its_response_and_makes_room() -> None:
+    async def main() -> None:
+        async def app(scope: Any, _: Any, __: Any) -> None:
+            assert scope[AT_ONCE](scope, 200, [(b"content-length", b"2")], b"ok")
+            if newcomers:
+                transport, newcomer = newcomers.pop(), connections.connection(app)
+                transport.set_protocol(newcomer)
+                newcomer.connection_made(transport)
+
+        class Unregistered(asyncio.Protocol):
+            def connection_made(self, transport: Any) -> None:
+                newcomers.append(transport)
+
+        connections, newcomers = Connections(ConnectionBounds(connections_max=1)), []
+        loop = asyncio.get_running_loop()
+        async with (
+            asyncio.timeout(60),
+            await loop.create_server(lambda: connections.connection(app), "127.0.0.1", 0) as server,
+            await loop.create_server(Unregistered, "127.0.0.1", 0) as other,
+            connected(server.sockets[0].getsockname()[1]) as first,
+            connected(other.sockets[0].getsockname()[1]) as second,
+        ):
+            await until(lambda: newcomers)
+            assert (await first.ask()).body == b"ok"
+            assert (await second.ask()).body == b"ok"
+            assert await first.ends()
+
+    asyncio.run(main())
+
+
 @pytest.mark.parametrize("begun", [GET[:10], HALF, HALF + ADD[:5]])
 def test_a_request_that_does_not_arrive_whole_in_time_is_408(begun: bytes) -> None:
     async def story(service: Served) -> None:

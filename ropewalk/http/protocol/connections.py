@@ -189,13 +189,17 @@ class Connections:
         self._open.add(connection)
         if self.is_closing:
             connection.shutdown()
-        if len(self._open) <= self._max:
+        # Refused connections stay open for a while, so the excess can be more than this one.
+        excess = len(self._open) - self._max
+        if excess <= 0:
             return
+        # A connection whose response is written can be evicted.
+        self._write_held()
         spare = [each for each in self._open if each.is_evictable and each is not connection]
         order = partial(
             _usefulness, spares_unused=sum(not each.has_served for each in spare) < self._max / _NEW_SHARE
         )
-        for each in heapq.nsmallest(1 + self._max // _EVICTED_SHARE, spare, key=order):
+        for each in heapq.nsmallest(excess + self._max // _EVICTED_SHARE, spare, key=order):
             self._open.discard(each)
             (each.transport.abort if each.transport.get_write_buffer_size() else each.transport.close)()
         if len(self._open) > self._max + limits.REFUSED_MAX:
