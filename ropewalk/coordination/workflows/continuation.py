@@ -55,6 +55,9 @@ def next_run(
     digest = encode_value(terms) if terms else b""
     entries = [Entry(0, What.STARTED, "", 0, note.value, digest, run.workflow, stamp=note.stamp or UNSET)]
     uses_backlog = note.reads_backlog or run.backlog is not None
+    # A signal from a backlog has an arrival. The others then need theirs too, since copies are renumbered.
+    if uses_backlog or any(each.arrival for each in unread):
+        unread = [replace(each, before="", arrival=each.arrival_in(run.number)) for each in unread]
     if not uses_backlog:
         entries += unread
     entries += [each for each in journal if each.what is What.CANCELLED]
@@ -98,7 +101,6 @@ def next_run(
     applied: Applied[Value] = Applied(run.entries + 1, writes, [expiry])
     if not uses_backlog:
         return applied
-    unread = [replace(each, before="", arrival=each.arrival_in(run.number)) for each in unread]
     return _with_backlog(state, applied, note, unread, now_ns)
 
 

@@ -113,7 +113,7 @@ class Entry(msgspec.Struct, frozen=True, tag="entry", gc=False):
     stamp: bytes | msgspec.UnsetType = msgspec.UNSET
     """How an app has written the `value`. A step without one names only its release, if another began the run."""
     arrival: Arrival | msgspec.UnsetType = msgspec.UNSET
-    """Set in a signal that is or was in the `backlog`."""
+    """Set in a signal that is or was in the `backlog`, or was copied to a run together with such a one."""
 
     def arrival_in(self, run_number: int) -> Arrival:
         """Return the arrival of a signal in the journal of the run with this number."""

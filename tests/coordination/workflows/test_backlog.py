@@ -105,6 +105,19 @@ def test_a_backlog_is_kept_if_an_earlier_node_has_dropped_the_workers_mark() -> 
     assert [each.value for each in runs.view("r").journal[1:]] == [0, 1, "x", "y"]
 
 
+def test_a_fetched_signal_that_is_copied_unread_stays_behind_an_earlier_one() -> None:
+    runs, job = started(13)
+    runs.say(m.Answer("r", "said", 0))
+    job = continue_by(runs, job, is_earlier_worker=False)
+    runs.apply([m.Answer("r", "late", "x"), m.Answer("r", "said", 1)], [])
+    number = runs.note(job, What.WAITING, "said#wait1", signal="said", wait_ns=S)
+    runs.note(job, What.RECEIVED, "said#wait1", digest=(number - 1).to_bytes(4))
+    runs.note(job, What.WAITING, "said#wait2", signal="said", wait_ns=S)
+    for _ in range(2):
+        job = continue_by(runs, job, is_earlier_worker=True)
+        assert [each.value for each in runs.view("r").journal[1:]] == ["x", 1]
+
+
 def test_a_repeated_note_fetches_no_second_signal() -> None:
     runs, job = with_backlog(3)
     assert [runs.note(job, What.WAITING, "said#wait1", signal="said", wait_ns=S) for _ in range(2)] == [3, 3]
