@@ -236,6 +236,13 @@ async def test_schema_check_compares_with_the_new_code_of_a_subscriber_on_the_sa
         ]
 
 
+async def test_a_reader_without_a_registration_is_not_checked_either_if_no_event_is_declared(tmp_path):
+    async with served(orders_app(TIPPED, is_declared=False), tmp_path) as orders:
+        await orders.client.post("/events/0/cursor", json={"reader": "old", "through": 0})
+        report = await orders.schema_check(orders_app(TIPPED, is_declared=False))
+    assert report.unchecked == ["The events that go to old, which has not registered what it reads."]
+
+
 async def test_a_reader_has_one_bounded_registration_and_one_without_any_is_not_checked(tmp_path):
     async with served(orders_app(TIPPED), tmp_path) as orders:
 

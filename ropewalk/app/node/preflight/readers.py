@@ -40,10 +40,9 @@ def unchecked_readers(code: Registry, stored: StoredApp) -> Iterator[str]:
     if not stored.partitions:
         return
     readers = _readers(code, stored)
-    if not code.event_kinds:
-        if remote := ", ".join(sorted(readers.keys() - code.colocated.keys())):
-            yield f"What {remote} would get, except through migrations. Declare the events with `app.event`."
-        return
+    remote = ", ".join(sorted(readers.keys() - code.colocated.keys()))
+    if remote and not code.event_kinds:
+        yield f"What {remote} would get, except through migrations. Declare the events with `app.event`."
     known = stored.partitions[0].feed.readers.known
     if unknown := ", ".join(sorted(each for each in known if each not in readers and not each.startswith(WEBHOOK))):
         yield f"The events that go to {unknown}, which has not registered what it reads."
