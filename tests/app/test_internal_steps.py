@@ -34,7 +34,7 @@ class Account:
     cents: int = 0
 
 
-def billing(*, has_undo=True, offset=0, internal=True, gives_up=False, continues=False):
+def billing(*, has_undo=True, offset=0, internal=True, gives_up=False, continues=False, waits=False, **options):
     """Return an app. Code with another `offset` gives its step other arguments, which select another partition."""
     app = App("billing", edition=2027)
     accounts = app.table(Account)
@@ -52,7 +52,7 @@ def billing(*, has_undo=True, offset=0, internal=True, gives_up=False, continues
         if account := accounts.get(id):
             account.cents -= 5
 
-    @app.workflow(reuse="same")
+    @app.workflow(reuse="same", **options)
     async def collect(flow: Flow, id: int) -> int:
         step = flow.do(charge, id + offset, undo=refund if has_undo else None)
         if gives_up:
@@ -63,6 +63,8 @@ def billing(*, has_undo=True, offset=0, internal=True, gives_up=False, continues
             await flow.sleep(100)
             return 0
         cents = await step
+        if waits:
+            await flow.sleep(86_400)
         if cents < 15 and continues:
             flow.continue_as_new(id)
         return cents
@@ -194,6 +196,31 @@ def test_a_run_that_is_cancelled_after_a_killed_attempt_undoes_it(has_committed)
             return await outcome(code, id_), await code.total.call()
 
     assert run_virtual(main()) == ("cancelled", 0)
+
+
+@pytest.mark.parametrize("strict", [False, True])
+@pytest.mark.parametrize("form", ["direct", "job", "job after a direct attempt"])
+def test_a_removed_undo_is_noticed(form, strict, caplog):
+    old, new = (billing(has_undo=each, waits=True, strict=strict) for each in (True, False))
+    engine = MemoryEngine()
+
+    async def main():
+        if form == "job after a direct attempt":
+            await interrupted(old, engine)
+        async with opened(old, engine) as node:
+            await jobs.submit(node, PauseQueue(COMMAND_STEPS.name, is_paused=form == "job"))
+            run = await old.collect.using(key="1").start(1)
+            await pause(60)
+            await jobs.submit(node, PauseQueue(COMMAND_STEPS.name, is_paused=False))
+            await pause(60)
+            assert (await old.total.call(), len(await command_jobs(node))) == (5, form != "direct")
+        async with opened(new, engine) as node:
+            await client.cancel(node, run.id, who="ada")
+            with pytest.raises(Failed if strict else Refuse):
+                await new.collect.run_with_id(run.id).result()
+
+    run_virtual(main())
+    assert ("charge began with an undo" if strict else "without the undo of its step charge") in caplog.text
 
 
 def test_a_step_that_has_begun_is_not_repeated_under_a_public_commands_key():

@@ -77,7 +77,7 @@ from ropewalk.coordination.workflows.replay import (
 )
 from ropewalk.coordination.workflows.state import (
     BEGUN_DIRECTLY,
-    CHILD_HAS_UNDO,
+    HAS_SKIPPABLE_UNDO,
     HAS_UNDO,
     INTERRUPTED,
     JSON,
@@ -728,6 +728,7 @@ class _Run:
 
     def _delegate(self, ask: StepRequest, target: Enqueue | Child) -> None:
         note = partial(self._note, step=ask.name, then=self._leave, digest=ask.digest, sticks=self._workflow.sticks)
+        undo_mark = "" if cast(Do, ask.what).undo is None else HAS_SKIPPABLE_UNDO
         if self._replay.misfit or ask.is_cancelled:
             self._leave()
         elif not self._may_try():
@@ -740,12 +741,12 @@ class _Run:
                 raise self._stuck_at(ask, problem)
             value = HAS_UNDO if _may_leave_effect(cast(Do, ask.what)) else b""
             serial = self._next_serial() if ask.has_failed_job else 0
-            note(What.ENQUEUED, job=_job_of(ask, target), value=value, serial=serial)
+            note(What.ENQUEUED, job=_job_of(ask, target), value=value, why="" if value else undo_mark, serial=serial)
         else:
             note(
                 What.CHILD_STARTED,
                 value=encoded_result(target.input, f"The input of {ask.name}"),
-                why="" if cast(Do, ask.what).undo is None else CHILD_HAS_UNDO,
+                why=undo_mark,
                 child=target.workflow,
                 stamp=target.stamp,
                 terms=target.terms,
@@ -1028,11 +1029,12 @@ class _Run:
                 await self._be_stuck(ask.lost_undo, ask.name)
                 return
             if not isinstance(what, Do) or what.undo is None:
-                if ask.name in self._replay.children_with_undo:
+                if kind := self._replay.skippable_undos.get(ask.name):
                     LOG.warning(
-                        "The workflow run %s is compensated without the undo of its child %s, which the code no "
-                        "longer has. Reverse that child's effects by hand.",
+                        "The workflow run %s is compensated without the undo of its %s %s, which the code no "
+                        "longer has. Reverse its effects by hand.",
                         self._id,
+                        kind,
                         ask.name,
                     )
                 continue

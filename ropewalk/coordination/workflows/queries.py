@@ -184,7 +184,7 @@ def _view(state: Mapping[str, Value], id_: str, run: Run, carried: Sequence[str]
         size += len(entry.value)
         if len(shown) < JOURNAL_PAGE_MAX and size <= JOURNAL_PAGE_BYTES:
             value = None if entry.what is What.STARTED else plain(entry.value)
-            why = "" if entry.what is What.CHILD_STARTED else entry.why
+            why = "" if entry.what in (What.CHILD_STARTED, What.ENQUEUED) else entry.why
             shown.append(Happened(entry.time_ns, entry.step, entry.what, value, why, entry.who))
         elif len(waits) >= waits_count:
             break

@@ -39,7 +39,7 @@ from ropewalk.coordination.workflows.signal_queues import SignalQueues
 from ropewalk.coordination.workflows.state import (
     ACCEPTED,
     BEGUN_DIRECTLY,
-    CHILD_HAS_UNDO,
+    HAS_SKIPPABLE_UNDO,
     HAS_UNDO,
     INTERRUPTED,
     JSON,
@@ -112,7 +112,7 @@ class Workflow(msgspec.Struct, frozen=True):
     is_mistake: Callable[[Rejected], bool] = lambda _: False
     """Tells a refusal of invalid arguments from a business decision."""
     is_strict: bool = False
-    """True if such a refusal, or a child's removed undo, makes the run stuck. Otherwise it is logged."""
+    """True if such a refusal, or a removed one of the `skippable_undos`, makes the run stuck. Else it is logged."""
     drops_unread: bool = False
     """True if a continuation makes incidents of the unread signals whose names are not queued."""
     compare_inputs: Comparison = lambda *_: False
@@ -260,8 +260,8 @@ class Replay:
         self.stored_refusal = b""
         self.mistake: Rejected | None = None
         """The error behind the `refusal`, if it is about invalid arguments."""
-        self.children_with_undo: set[str] = set()
-        """The steps that have started a child run, and had an undo then."""
+        self.skippable_undos: dict[str, str] = {}
+        """The steps that began with an undo which only a strict run insists on, each as a "child" or a "step"."""
         self.failures: dict[tuple[str, bool], Failures] = {}
         self.undoing: set[str] = set()
         self.serial = 0
@@ -359,7 +359,9 @@ class Replay:
             case What.BEGUN | What.SLEEPING | What.WAITING:
                 if ask := self._found(entry):
                     ask.begun, ask.has_begun_directly = entry.number, entry.why == BEGUN_DIRECTLY
-                    ask.had_undo = entry.what is What.BEGUN and not ask.has_begun_directly
+                    ask.had_undo = entry.what is What.BEGUN
+                    if ask.has_begun_directly:
+                        self._mark_skippable(ask, "step")
                     # An answer may come early. It is none to a step, or a sleep, that has the same name.
                     if entry.what is What.WAITING and (early := self._early.pop(entry.step, None)):
                         self._resolve(ask, early)
@@ -378,9 +380,8 @@ class Replay:
                     ask.begun, ask.is_delegated = ask.begun or entry.number, True
                     self.serial += ask.has_failed_job
                     ask.had_undo = entry.what is What.ENQUEUED and entry.value == HAS_UNDO
-                    if entry.why == CHILD_HAS_UNDO:
-                        self.children_with_undo.add(ask.name)
-                        ask.had_undo = self._workflow.is_strict
+                    if entry.why == HAS_SKIPPABLE_UNDO or ask.has_begun_directly:
+                        self._mark_skippable(ask, "child" if entry.what is What.CHILD_STARTED else "step")
             case What.ATTEMPT_FAILED | What.UNDO_FAILED:
                 key = entry.step, entry.what is What.UNDO_FAILED
                 if entry.what is What.ATTEMPT_FAILED:
@@ -425,6 +426,11 @@ class Replay:
             case _:
                 return
         self._go_on()
+
+    def _mark_skippable(self, ask: StepRequest, kind: str) -> None:
+        """Record the undo of a child or an internal command. Released code may have removed it on purpose."""
+        self.skippable_undos[ask.name] = kind
+        ask.had_undo = self._workflow.is_strict
 
     def _deliver(self, signals: SignalQueues, name: str) -> None:
         """Give the next queued signal of a name to the oldest open wait, if there are both."""

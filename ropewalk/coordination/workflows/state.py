@@ -385,8 +385,8 @@ JSON: Final = b"\xc1"
 HAS_UNDO: Final = JSON + b'{"has_undo":true}'
 """The value of an ENQUEUED entry whose step has an undo, and may take effect in an attempt that fails."""
 
-CHILD_HAS_UNDO: Final = "has_undo"
-"""The `why` of a CHILD_STARTED entry whose step has an undo. Its value is taken by the child's input."""
+HAS_SKIPPABLE_UNDO: Final = "has_undo"
+"""The `why` of a CHILD_STARTED entry, or a deduplicated job's ENQUEUED entry, whose step has an undo."""
 
 BEGUN_DIRECTLY: Final = "direct"
 """The `why` of a BEGUN entry for the direct attempt of a job's step: see `flow.DirectForm`."""
