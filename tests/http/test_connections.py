@@ -1,6 +1,7 @@
 """The bounds of HTTP connections, met by clients that send too much, too slowly, or nothing."""
 
 import asyncio
+import socket
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from typing import Any, NamedTuple
@@ -258,10 +259,13 @@ def test_a_new_connection_replaces_an_idle_one_while_a_refused_one_is_still_open
     run(story, connections_max=4)
 
 
-def test_a_connection_that_was_answered_in_this_turn_gets_its_response_and_makes_room() -> None:
+@pytest.mark.parametrize(("size", "statuses"), [(2, {200}), (65_000, {200, 503})])
+def test_a_connection_that_was_answered_in_this_turn_makes_room_if_all_is_sent(size: int, statuses: set[int]) -> None:
+    """The system decides how much of a large response it takes at once."""
+
     async def main() -> None:
         async def app(scope: Any, _: Any, __: Any) -> None:
-            assert scope[AT_ONCE](scope, 200, [(b"content-length", b"2")], b"ok")
+            assert scope[AT_ONCE](scope, 200, [(b"content-length", b"%d" % size)], bytes(size))
             if newcomers:
                 transport, newcomer = newcomers.pop(), connections.connection(app)
                 transport.set_protocol(newcomer)
@@ -272,18 +276,18 @@ def test_a_connection_that_was_answered_in_this_turn_gets_its_response_and_makes
                 newcomers.append(transport)
 
         connections, newcomers = Connections(ConnectionBounds(connections_max=1)), []
-        loop = asyncio.get_running_loop()
+        loop, listener = asyncio.get_running_loop(), socket.create_server(("127.0.0.1", 0))
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4_096)
         async with (
             asyncio.timeout(60),
-            await loop.create_server(lambda: connections.connection(app), "127.0.0.1", 0) as server,
+            await loop.create_server(lambda: connections.connection(app), sock=listener) as server,
             await loop.create_server(Unregistered, "127.0.0.1", 0) as other,
             connected(server.sockets[0].getsockname()[1]) as first,
             connected(other.sockets[0].getsockname()[1]) as second,
         ):
             await until(lambda: newcomers)
-            assert (await first.ask()).body == b"ok"
-            assert (await second.ask()).body == b"ok"
-            assert await first.ends()
+            assert (await first.ask()).body == bytes(size)
+            assert (await second.ask()).status in statuses
 
     asyncio.run(main())
 

@@ -193,9 +193,11 @@ class Connections:
         excess = len(self._open) - self._max
         if excess <= 0:
             return
-        # A connection whose response is written can be evicted.
+        # A held response is written now, and its connection can be evicted if the system has taken all of it.
+        held = self._holding
         self._write_held()
-        spare = [each for each in self._open if each.is_evictable and each is not connection]
+        unsent = {each for each in held if each.transport.get_write_buffer_size()}
+        spare = [each for each in self._open - unsent if each.is_evictable and each is not connection]
         order = partial(
             _usefulness, spares_unused=sum(not each.has_served for each in spare) < self._max / _NEW_SHARE
         )
