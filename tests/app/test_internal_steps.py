@@ -16,8 +16,9 @@ from ropewalk.app.node.local_backend import EmbeddedBackend
 from ropewalk.coordination.jobs import client as jobs
 from ropewalk.coordination.jobs.messages import JobPage, JobState, ListJobs, PauseQueue
 from ropewalk.coordination.workflows import activation, client, service
-from ropewalk.coordination.workflows.replay import replayed
-from ropewalk.coordination.workflows.state import Entry
+from ropewalk.coordination.workflows.replay import Replay, Workflow, replayed
+from ropewalk.coordination.workflows.state import BEGUN_DIRECTLY, HAS_UNDO, Entry, What
+from ropewalk.core.codec import encode_value
 from ropewalk.errors import Failed, OutcomeUnknown
 from ropewalk.runtime.node import Node
 from ropewalk.storage.memory import MemoryEngine
@@ -221,6 +222,21 @@ def test_a_removed_undo_is_noticed(form, strict, caplog):
 
     run_virtual(main())
     assert ("charge began with an undo" if strict else "without the undo of its step charge") in caplog.text
+
+
+def test_a_step_that_has_become_an_ordinary_job_needs_its_undo_without_strict():
+    async def charge(): ...
+
+    async def collect(flow, _):
+        await flow.do(charge)
+
+    replay = Replay("r", Workflow("collect", collect, int))
+    replay.take(Entry(1, What.STARTED, "", 0, encode_value(1)))
+    step = replay.asked["charge"]
+    replay.take(Entry(2, What.BEGUN, "charge", 0, b"", step.digest, BEGUN_DIRECTLY))
+    replay.take(Entry(3, What.ENQUEUED, "charge", 0, HAS_UNDO, step.digest))
+    replay.close()
+    assert "began with an undo" in step.lost_undo
 
 
 def test_a_step_that_has_begun_is_not_repeated_under_a_public_commands_key():

@@ -380,7 +380,7 @@ class Replay:
                     ask.begun, ask.is_delegated = ask.begun or entry.number, True
                     self.serial += ask.has_failed_job
                     ask.had_undo = entry.what is What.ENQUEUED and entry.value == HAS_UNDO
-                    if entry.why == HAS_SKIPPABLE_UNDO or ask.has_begun_directly:
+                    if not ask.had_undo and (entry.why == HAS_SKIPPABLE_UNDO or ask.has_begun_directly):
                         self._mark_skippable(ask, "child" if entry.what is What.CHILD_STARTED else "step")
             case What.ATTEMPT_FAILED | What.UNDO_FAILED:
                 key = entry.step, entry.what is What.UNDO_FAILED
