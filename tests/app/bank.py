@@ -41,7 +41,8 @@ def bank(kind="pydantic", partitions=1, **options):
     @app.command(partition_by="source")
     def pay(source: str, target: str, amount: Decimal, after_s: float = 0, key: str | None = None) -> str:
         accounts[source].balance -= amount
-        id_ = credit.using(after=timedelta(seconds=after_s), key=key).enqueue(target, amount)
+        replace = None if key is None else False
+        id_ = credit.using(after=timedelta(seconds=after_s), key=key, replace=replace).enqueue(target, amount)
         if accounts[source].balance < 0:
             raise Refuse("too_little", f"{source} has too little.", 402)
         return id_

@@ -39,12 +39,12 @@ def thank(customer: str, euros: int) -> None:
     append(sent, customer, euros)
 
 
-@mail.job
+@mail.job(reuse="same")
 async def post(customer: str, euros: int) -> None:
     await thank.using(key=this_step().key).call(customer, euros)
 
 
-@mail.workflow
+@mail.workflow(reuse="same")
 async def offer(flow: Flow, customer: str, euros: int) -> None:
     await flow.do(sell, customer, euros)
 
@@ -56,7 +56,10 @@ def letters() -> dict[str, list[int]]:
 
 @sales.command
 def plan(customer: str, function: str, hours: int = 0, key: str | None = None) -> str:
-    return mail.code.functions[function].using(after=timedelta(hours=hours), key=key).enqueue(customer, hours)
+    planned = mail.code.functions[function].using(after=timedelta(hours=hours), key=key)
+    if key is not None and function in mail.code.commands:
+        planned = planned.using(replace=False)
+    return planned.enqueue(customer, hours)
 
 
 @sales.command

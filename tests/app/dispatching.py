@@ -31,7 +31,7 @@ async def pack(id: str) -> str:
     return id
 
 
-@app.job(rate="20/s")
+@app.job(rate="20/s", reuse="same")
 async def mail(id: str) -> str:
     await mark.using(key=this_step().key).call(id, "mailed")
     return id
@@ -42,7 +42,7 @@ async def deliver(flow: Flow, id: str) -> None:
     await flow.do(mark, id, "delivered")
 
 
-@app.workflow
+@app.workflow(reuse="same")
 async def fulfil(flow: Flow, id: str) -> str:
     await flow.do(pack, id)
     await flow.do(deliver, id)

@@ -28,7 +28,7 @@ def mail(partitions=1):
     def key_of(to: str) -> str:
         return letters[to].key
 
-    @app.job(tries=3)
+    @app.job(tries=3, reuse="same")
     async def send(to: str) -> str:
         attempts.append(to)
         if to == "nobody":

@@ -46,11 +46,11 @@ def onboarding(partitions=1):
             raise ConnectionError("secret")
         return account.model_copy(update={"opened": date(2027, 1, 1)})
 
-    @app.workflow
+    @app.workflow(reuse="same")
     async def approval(flow: Flow, wait_s: float) -> bool:
         return bool(await flow.wait("approve", timeout_s=wait_s))
 
-    @app.workflow
+    @app.workflow(reuse="same", on_failure="compensate")
     async def onboard(flow: Flow, wanted: Account, wait_s: float = 0) -> tuple[Account, int]:
         account = await flow.do(raise_limit, wanted.id, by=wanted.limit, undo=close)
         assert await flow.do(limit_of, wanted.id) == account.limit
@@ -83,7 +83,7 @@ def nightly(overlap):
         began.append(due.hour)
 
     @app.schedule("0 * * * *", overlap=overlap, name="hourly")
-    @app.workflow
+    @app.workflow(on_failure="compensate")
     async def settle(flow: Flow, due: datetime) -> None:
         await flow.do(begin, due)
         await flow.sleep(90 * 60)

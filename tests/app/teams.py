@@ -23,7 +23,7 @@ def placed_with(*names, cls="Placed"):
 
 def orders_app(data, *, name="orders", kind="placed", is_declared=True, migrations=()):
     """Return an app whose command `place` publishes `data`."""
-    app = App(name, edition=2027, migrations=list(migrations))
+    app = App(name, migrations=list(migrations))
     if is_declared:
         app.event(kind, type(data))
 
@@ -42,7 +42,7 @@ class Bill:
 
 def billing_app(url, view=None, *, source="orders", **options):
     """Return an app that charges the sum of the fields of each order, as its class `view` has them."""
-    app = App("billing", edition=2027)
+    app = App("billing")
     bills = app.table(Bill)
 
     @app.subscribe(source, "placed", at=url, **options)
