@@ -17,7 +17,7 @@ from tests.requirements import require, require_extensions
 
 ROOT = Path(__file__).parents[1]
 COPIED = """
-pyproject.toml README.md LICENSE SECURITY.md examples/story/*.py tools/*.py ropewalk/*.py ropewalk/compat/*.*
+pyproject.toml README.md LICENSE SECURITY.md examples/story/*.py tools/*.py ropewalk/*.py
 """
 SOURCES = {
     "__init__.py": "",
@@ -104,12 +104,11 @@ def test_changed_c_types_rebuild_the_modules_that_cimport_them_and_no_others(pro
     assert len([*(project / FOLDER).glob("*.so")]) == 2
 
 
-def test_a_compiled_module_accepts_subclasses_and_keeps_its_source_and_old_names(project: Path) -> None:
-    append(project / "ropewalk/compat/names.txt", ".core.counter length size\n")
+def test_a_compiled_module_accepts_subclasses_and_keeps_its_source(project: Path) -> None:
     program = """
 import http, traceback
 from ropewalk.extensions import OWN_FILES
-assert counter.length(http.HTTPMethod.GET) == 3
+assert counter.size(http.HTTPMethod.GET) == 3
 assert inspect.getsource(counter).startswith("def size")
 try:
     counter.size(3)

@@ -84,7 +84,6 @@ SUPERVISORS = {
     "ropewalk/app/state_machine/execution/link_steps.py::LinkStepRun._take_call",
     "ropewalk/app/state_machine/execution/link_turns.py::_prepared",
     "ropewalk/app/state_machine/repairs/savepoints.py::write_each",
-    "ropewalk/compat/app_views.py::TableView.page",
     "ropewalk/app/data_tools/exports/export.py::ExportedTable._migrated",
     "ropewalk/app/state_machine/deploys/deploy_checks.py::first_misfit",
     "ropewalk/app/data_tools/exports/row_trials.py::RowTrial.run",

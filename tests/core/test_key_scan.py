@@ -1,14 +1,14 @@
 """Pages of keys: in order, whole, and of one moment, from a dict and from a table on disk."""
 
 from collections.abc import Mapping
-from pathlib import Path
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ropewalk.compat.scratch_table import SqliteTable
 from ropewalk.core.keyed_state.key_scan import page_of
+from ropewalk.core.keyed_state.state import StoredTable
+from ropewalk.core.lsm.ordered_store import OrderedStore
 
 
 def page(state: Mapping[str, object], *, after: str | None, limit: int) -> list[str]:
@@ -33,7 +33,7 @@ def test_a_large_state_is_listed_in_steps_and_as_it_was_at_the_first() -> None:
 
 
 @pytest.mark.parametrize("after", [None, "", "b", "é", "\U0001f600"])
-def test_a_table_on_disk_has_the_same_order(after: str | None, tmp_path: Path) -> None:
-    table = SqliteTable(tmp_path / "state.db")
-    table.update(dict.fromkeys(["", "b", "a", "é", "\uffee", "\U0001f600", "ba"], b""))
+def test_a_table_on_disk_has_the_same_order(after: str | None) -> None:
+    table = StoredTable(OrderedStore())
+    table.update(dict.fromkeys(["", "b", "a", "é", "\uffee", "\U0001f600", "ba"], b"value"))
     assert page(table, after=after, limit=4) == page(dict(table), after=after, limit=4)

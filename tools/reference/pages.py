@@ -252,7 +252,7 @@ def _promise(place: Path, docstring: str) -> str:
     return f"- [{name}](../../ropewalk/{place.as_posix()}): {said['Promise']}{ends}"
 
 
-_TOOLKITS: Final = frozenset({"cli", "cli_toolkit", "compat", "host"})
+_TOOLKITS: Final = frozenset({"cli", "cli_toolkit", "host"})
 """Packages whose promises concern only the authors of plug-ins, or old programs."""
 
 _SAID: Final = re.compile(r"^(Promise|Not given|Checked by):(.*?)(?=\n\S|\n\n|\Z)", re.MULTILINE | re.DOTALL)

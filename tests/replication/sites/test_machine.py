@@ -1,14 +1,12 @@
 """The machine of a site: changes come after their causes, once, and sites that have the same changes are equal."""
 
 from collections.abc import Iterator, Mapping, MutableMapping, Sequence
-from pathlib import Path
 from random import Random
 from typing import Any
 
 import msgspec
 import pytest
 
-from ropewalk.compat.scratch_table import SqliteTable
 from ropewalk.core.chain import Position
 from ropewalk.core.codec import checksum, decode_value, encode_value
 from ropewalk.core.effects import At
@@ -461,18 +459,19 @@ def test_two_states_that_come_at_the_same_time_are_both_taken_over() -> None:
     assert len(list(east.machine.keys(after=None, limit=100))[-1]) == 40
 
 
-class ReadInPages(SqliteTable):
+class ReadInPages(dict[str, bytes]):
     """A table that may have too many keys to look at each."""
 
     def __iter__(self) -> Iterator[str]:
         raise AssertionError
 
+    def keys_after(self, after: str | None, *, limit: int) -> list[str]:
+        return sorted(key for key in super().__iter__() if after is None or key > after)[:limit]
 
-def test_pieces_on_disk_are_found_and_forgotten_without_a_look_at_every_key(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+
+def test_pieces_on_disk_are_found_and_forgotten_without_a_look_at_every_key(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("ropewalk.replication.sites.machine._KEYS_AT_ONCE", 2)
-    north = Site("north", table=ReadInPages(tmp_path / "state.db"))
+    north = Site("north", table=ReadInPages())
     north.put("drink", "tea")
     one, other = sorted(map(checksum, (b"one", b"other")))
     for whole, count in ((one, 5), (other, 3)):
