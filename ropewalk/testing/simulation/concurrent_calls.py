@@ -51,11 +51,6 @@ def run_concurrently(app: App, seed: int, *, partitions: int, splits: bool = Fal
 
     If it `splits`, it begins with fewer partitions, and grows during the calls.
     """
-    if any(each.is_partition_local for each in (*app.code.commands.values(), *app.code.queries.values())):
-        raise Rejected(
-            f"With App(partitions={app.partitions}), scans of {app.name} see only one partition, so its answers "
-            "depend on the number. Remove that argument, or leave out --partitions."
-        )
     simulation = _ConcurrentCalls(app, Random(seed).randrange(1, partitions) if splits else partitions, seed)
     simulation.grows_to = partitions
     with seeded(seed):

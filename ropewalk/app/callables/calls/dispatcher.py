@@ -203,13 +203,12 @@ async def _send_remaining(node: Node, batch: OrderedBatch, *, has_batch_key: boo
 
 
 async def _by_home(node: Node, batch: OrderedBatch) -> dict[int, list[OrderedCall]]:
-    """Group calls by home. One that took effect by its own rule, as in 0.3.0, goes there for its reply."""
+    """Group calls by home. One that took effect at the home of its own rule goes there for its reply."""
     partitioning = node.partitioning
     shared, routed, hinted = partition_of(BATCH_KEY, partitioning), defaultdict(list), defaultdict(list)
     for entry in batch.remaining():
-        own = entry.command.home_of(entry.call, partitioning)
-        routed[number := own if entry.command.is_partition_local else shared].append(entry)
-        if own != number:
+        routed[shared].append(entry)
+        if (own := entry.command.home_of(entry.call, partitioning)) != shared:
             hinted[own].append(entry)
     for number, candidates in hinted.items():
         ids = await batch.request_ids(node.partitions[number], candidates)
@@ -220,8 +219,6 @@ async def _by_home(node: Node, batch: OrderedBatch) -> dict[int, list[OrderedCal
 
 
 def _with_batch_key(entry: OrderedCall) -> OrderedCall:
-    if entry.command.is_partition_local:
-        return entry
     return entry._replace(call=msgspec.structs.replace(entry.call, partition_key=BATCH_KEY))
 
 

@@ -13,7 +13,6 @@ from ropewalk.app.database.key_placement.placement import (
     Content,
     Keyspace,
     Placement,
-    begins_with_key,
     is_spread,
     owner_of,
 )
@@ -83,14 +82,10 @@ class Scan(NamedTuple):
 
 
 class View(msgspec.Struct, eq=False):
-    """One function's reads of all partitions. A subclass says how one partition is read.
-
-    If both the function and a table are `is_partition_local`, its scans and counts cover only `local`.
-    """
+    """One function's reads of all partitions. A subclass says how one partition is read."""
 
     placement: Placement
     local: Readable
-    is_partition_local: bool = False
     spans: bool = False
     """True once the function has used a key of another partition."""
     owners: dict[bytes, int] = {}
@@ -124,7 +119,7 @@ class View(msgspec.Struct, eq=False):
         """Return a page of one table or index, as `Readable.page` does."""
         space = self.placement.space_of(start)
         scan = Scan(start, stop or space.prefix + END, limit, reverse)
-        owners = self._visible(space, self.placement.owners_of_range(space, start, scan.stop))
+        owners = self._reached(self.placement.owners_of_range(space, start, scan.stop))
         if len(owners) == 1:
             return self.page_in(owners[0], scan)
         return sorted([row for owner in owners for row in self.page_in(owner, scan)], reverse=reverse)[:limit]
@@ -132,7 +127,7 @@ class View(msgspec.Struct, eq=False):
     def totals(self, start: bytes, stop: bytes, limit: int) -> Pairs:
         """Return a page of an index's groups, as `read_totals` does."""
         space, scan = self.placement.space_of(start), Scan(start, stop, limit, reverse=False, row_key=GROUPS)
-        owners = self._visible(space, self.placement.owners_of_range(space, start, stop))
+        owners = self._reached(self.placement.owners_of_range(space, start, stop))
         return list(islice(added_up(sorted([row for owner in owners for row in self.page_in(owner, scan)])), limit))
 
     def is_blind_to(self, owner: int, space: Keyspace) -> bool:
@@ -147,7 +142,7 @@ class View(msgspec.Struct, eq=False):
         """Return the number of a table's rows."""
         placement, key = self.placement, table.count_key
         space = placement.by_prefix[key]
-        owners = self._visible(space, [placement.own] if space.is_replicated else range(placement.partitions))
+        owners = self._reached([placement.own] if space.is_replicated else range(placement.partitions))
         return sum(int(self.get_in(owner, key) or 0) + self.added.get((owner, key), 0) for owner in owners)
 
     def entries_of(self, table: StoredTable, key: bytes) -> list[bytes]:
@@ -170,7 +165,7 @@ class View(msgspec.Struct, eq=False):
         space = placement.space_of(key)
         if space.content is Content.HISTORY and not space.is_replicated:
             return owner_of(key[PREFIX_BYTES + 1 :], placement.partitioning)
-        # Release 0.3.0 kept a marker with its command.
+        # The marker may be with its command: see `queue.cancel_local_calls`.
         if space.content is Content.MARKERS and self.local.get(key) is None:
             return self.owners.setdefault(key, partition_of(key.hex(), placement.partitioning))
         return self.owners.setdefault(key, placement.own)
@@ -189,8 +184,6 @@ class View(msgspec.Struct, eq=False):
         if added:
             self.added[owner, table.count_key] = self.added.get((owner, table.count_key), 0) + added
 
-    def _visible(self, space: Keyspace, owners: Sequence[int]) -> Sequence[int]:
-        is_local = self.is_partition_local and space.table is not None and space.table.definition.is_partition_local
-        if is_local and len(owners) > 1 and (space.content is not Content.UNIQUE or begins_with_key(space)):
-            return (self.placement.own,)
+    def _reached(self, owners: Sequence[int]) -> Sequence[int]:
+        """Return the partitions of a scan. A subclass fails here if it lacks one."""
         return owners

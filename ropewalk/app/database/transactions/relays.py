@@ -4,8 +4,8 @@ Messages are in order only for each pair of logs, so a cancellation could overta
 owner, which sends all its messages. Another home locks the id there, and its message arrives before its release.
 
 Promise:    the queue and the journal get a run's start, answers and cancellation in the order of their commands.
-Not given:  that order between apps, for functions that are `is_partition_local`, and for a start whose id is derived
-            from a seed. There the receiver keeps what arrives early: see `Issued`.
+Not given:  that order between apps, and for a start whose id is derived from a seed. There the receiver keeps
+            what arrives early: see `Issued`.
 Checked by: tests/app/state_machine/spanning_commands/test_relays.py
 """
 
@@ -42,16 +42,13 @@ def random_run_id(prefix: str) -> str:
 
 def issued_by(transaction: Transaction) -> Issued:
     """Return the origin of the messages that a command passes to `send_in_order`."""
-    place, view = transaction.place, transaction.view
-    return Issued(
-        place.log_name if view is not None and view.is_partition_local else place.service, transaction.now_ns()
-    )
+    return Issued(transaction.place.service, transaction.now_ns())
 
 
 def send_in_order(transaction: Transaction, run_id: str, message: Message) -> None:
     """Send a message about a run, if and when the command counts."""
     place, view = transaction.place, transaction.view
-    if view is not None and not view.is_partition_local:
+    if view is not None:
         # This key is only ever locked. No command has an empty name, so it is not a marker.
         key = QUEUE_KEYS + checksum(b"\0", run_id.encode(errors="replace"))
         view.assign(key, owner := owner_of_run(run_id, place.partitions))

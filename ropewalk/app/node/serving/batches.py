@@ -5,8 +5,7 @@
                       {"results": [{"reply": …}, {"reply": …, "is_repeat": true}, {"refused": {…}}], "token": …}
 
 All batches have one partition as their home, which keeps the order and asks for the other partitions' rows in bulk.
-Only a function that `is_partition_local` runs in its own partition, and is ordered within that. A split
-reroutes all remaining commands of a home together, so they stay in order.
+A split reroutes all remaining commands of a home together, so they stay in order.
 
 Promise:    commands take effect in the given order; a command takes effect once for each key, for as long as request
             ids are remembered. A command that was refused runs again when it is sent again.

@@ -11,8 +11,6 @@ From its second schema on, a partition sends the others a `SchemaReport` wheneve
     another with this code lacks an inherited index     drops it: its deploy never reached all partitions
     another with this code keeps unknown fields         keeps them too, when it writes that partition's rows
 
-Tables that are defined as in release 0.3.0 are not reported, since its nodes can't read reports.
-
 Promise:    a unique index is ready only when it has the rows of all partitions.
 Checked by: tests/app/state_machine/spanning_commands/test_deploys.py
 """
@@ -56,8 +54,6 @@ def needed_schema(stored: Schema, code: Registry, store: Readable, place: Partit
         if definition.is_replicated != (name in stored.tables and stored.tables[name].is_replicated):
             schema = _with_move(schema, name, schema.last_number + 1)
         schema = _with_table(schema, name, _with_unknown(schema.tables[name], name, code, others.values()))
-        if not _is_reported(definition, schema.tables[name]):
-            continue
         schema = _with_table(schema, name, _with_builds_begun(stored, name, schema.tables[name]))
         for report in filter(None, others.values()):
             if name in report.tables:
@@ -81,17 +77,12 @@ def report_of(schema: Schema, code: Registry, place: PartitionId) -> SchemaRepor
             unknown=table.later.unknown if table.later else None,
         )
         for name, table in schema.tables.items()
-        if name in code.tables and _is_reported(code.tables[name], table)
+        if name in code.tables
     }
     has_work = any(each.has_backfill or any(each.epochs.values()) for each in tables.values())
     if schema.reports or has_work or (tables and len(schema.history) > 1):
         return SchemaReport(place.partitions, code.schema_version.id, tables)
     return None
-
-
-def _is_reported(definition: TableDefinition, table: TableSchema) -> bool:
-    is_shared = table.unknown is not None or any(table.epochs.values())
-    return not definition.is_partition_local or is_shared or _spans(definition, table)
 
 
 def _spans(definition: TableDefinition, table: TableSchema) -> bool:

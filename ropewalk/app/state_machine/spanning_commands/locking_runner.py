@@ -434,13 +434,10 @@ class LockingRunner:
         time_ns: int = 0,
     ) -> _Attempt:
         """Run a command without changing the record, by default at the record's time."""
-        record = self._record
-        coordinator, function = self._coordinator, record.code.commands.get(call.name)
-        is_local = function is not None and function.is_partition_local
+        record, coordinator = self._record, self._coordinator
         view = SpeculativeView(
             self._placement,
             record.store,
-            is_local,
             leases=coordinator.leases,
             replicas=coordinator.replicas,
             ids_kept_s=self._ids_kept_s,

@@ -82,7 +82,7 @@ def write_commit(
                 store.writes.update(writes)
                 size += sum(map(len, writes)) + sum(map(len, writes.values()))
         elif not after and key.startswith(QUEUE) and (cancelled := store.get(key)):
-            # The home doesn't find a marker that release 0.3.0 has kept with its command.
+            # The home doesn't find a marker that is kept with its command: see `queue.cancel_local_calls`.
             marker = queue.ENQUEUED.decode(cancelled).marker
             if marker and (store.get(marker) or b"").startswith(key[1:].hex().encode()):
                 store.writes[marker] = b""
@@ -253,8 +253,6 @@ class LockParticipant:
 
 def _unreadable(table: StoredTable, stored: bytes) -> bytes:
     """Return a row that can't be migrated in a form that its holder can only replace or delete."""
-    if table.definition.is_partition_local:
-        raise _Denied(f"can't migrate its row {table.key_in(stored)}. Repair that row: see /health")
     return table.generation + UNREADABLE + msgspec.json.encode(table.renamed_fields(stored))
 
 

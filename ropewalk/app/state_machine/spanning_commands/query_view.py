@@ -170,8 +170,7 @@ class QueryView(View, msgspec.Struct, kw_only=True):
             return there, opened[1]
         raise Deferred(f"This needs {space.name}, but partition {owner} {reason}.")
 
-    def _visible(self, space: Keyspace, owners: Sequence[int]) -> Sequence[int]:
-        owners = super()._visible(space, owners)
+    def _reached(self, owners: Sequence[int]) -> Sequence[int]:
         if len(owners) > 1 and any(self.moment.state_of(each) is None for each in owners):
             self.moment.fail(MissingPartitions(owners))
         return owners

@@ -110,7 +110,7 @@ class SpeculativeView(View, msgspec.Struct, kw_only=True):
         scan = Scan(start, stop or space.prefix + END, limit, reverse)
         if scan[:2] in self._empty_ranges:
             return []
-        owners = self._visible(space, self.placement.owners_of_range(space, start, scan.stop))
+        owners = self.placement.owners_of_range(space, start, scan.stop)
         parts = [self.page_in(owner, scan) for owner in owners]
         rows = parts[0] if len(parts) == 1 else sorted(chain(*parts), reverse=reverse)[:limit]
         if scan in self._pages:

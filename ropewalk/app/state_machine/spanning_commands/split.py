@@ -10,7 +10,6 @@ from collections.abc import Callable, Iterator, Sequence
 
 import msgspec
 
-from ropewalk.app.callables.registry import Registry
 from ropewalk.app.database.store.keys import END, first_value
 from ropewalk.app.database.store.schema import (
     COUNTS,
@@ -77,7 +76,7 @@ def _keep_rows(store: OrderedStore, table: TableSchema, belongs: Callable[[str],
     return rows
 
 
-def rebuild_markers(store: OrderedStore, place: PartitionId, code: Registry, parents: Sequence[OrderedStore]) -> None:
+def rebuild_markers(store: OrderedStore, place: PartitionId, parents: Sequence[OrderedStore]) -> None:
     """Store the idempotency keys that a new partition owns. Their commands may be in any of the old partitions."""
     for key, value in store.items(QUEUE_KEYS, LOCKS):
         if (
@@ -85,23 +84,20 @@ def rebuild_markers(store: OrderedStore, place: PartitionId, code: Registry, par
             or partition_of_hash(queue.hash_in(value.decode()), place.partitioning) != place.partition
         ):
             store.delete(key)
-    is_local = all(each.is_partition_local for each in code.commands.values())
-    for marker, id_, partition_key in _markers_in(parents):
-        if not is_local and place.partition_of(marker.hex()) == place.partition:
+    for marker, id_ in _markers_in(parents):
+        if place.partition_of(marker.hex()) == place.partition:
             store.put(marker, id_)
-        if place.partition_of(partition_key) == place.partition:
-            store.put(marker if is_local else marker + queue.ALIAS, id_)
 
 
-def _markers_in(stores: Sequence[OrderedStore]) -> Iterator[tuple[bytes, bytes, str]]:
-    """Yield the marker, id and partition key of each enqueued command that holds an idempotency key."""
+def _markers_in(stores: Sequence[OrderedStore]) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the marker and id of each enqueued command that holds an idempotency key."""
     for store in stores:
         for key, value in store.items(QUEUE, QUEUE_END):
             enqueued = queue.ENQUEUED.decode(value)
             if marker := enqueued.marker:
                 id_ = store.get(marker) or stores[partition_of(marker.hex(), len(stores))].get(marker)
                 if id_ and id_.startswith(key[1:].hex().encode()):
-                    yield marker, id_, enqueued.call.partition_key
+                    yield marker, id_
 
 
 def key_of_dead_letter(command: bytes) -> str | None:

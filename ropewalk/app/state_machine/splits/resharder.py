@@ -162,20 +162,20 @@ class Resharder:
         order = self.state.participant.order
         return self._own >= (self._created if order is None else order.before).partitions
 
-    def plan(self, mailbox: Mailbox, locality: Locality, locking: Collection[bytes] = ()) -> SplitStep:
+    def plan(self, mailbox: Mailbox, locking: Collection[bytes] = ()) -> SplitStep:
         """Return the next record's step, given the `locking` enqueued commands. It must send `state.outgoing`."""
         work = (self._pending_work or PendingWork(mailbox, locking)) if self._awaits_readiness else None
         self._pending_work = work
-        return self._step(mailbox, locality, is_ready=work is not None and work.has_ended(mailbox, locking))
+        return self._step(mailbox, is_ready=work is not None and work.has_ended(mailbox, locking))
 
-    def _step(self, mailbox: Mailbox, locality: Locality, *, is_ready: bool) -> SplitStep:
+    def _step(self, mailbox: Mailbox, *, is_ready: bool) -> SplitStep:
         has_room = mailbox.waiting_bytes < _WINDOW_BYTES and 8 * mailbox.waiting < OUTBOX_MESSAGES_MAX
         keys = self.keys_per_step
         if self._now.time_ns < self._busy_until_ns:
             keys = min(keys, max(_BUSY_KEYS_MIN, _KEYS_PER_REQUEST * self._requests))
         return SplitStep(
             keys if has_room or self.state.sweep is not None else 0,
-            locality,
+            Locality.NONE,
             is_congested=3 * mailbox.waiting_bytes > OUTBOX_BYTES_MAX or 3 * mailbox.waiting > OUTBOX_MESSAGES_MAX,
             is_flushed=all(each.startswith(f"{self._created.service}/") for each in mailbox.receivers()),
             is_ready=is_ready,
@@ -189,7 +189,7 @@ class Resharder:
 
     def due_ns(self, mailbox: Mailbox) -> int | None:
         """Return when the next step is due, or None if it needs a message or a receipt."""
-        state, step = self.state, self._step(mailbox, Locality.NONE, is_ready=False)
+        state, step = self.state, self._step(mailbox, is_ready=False)
         can_copy = self._must_copy and step.keys > 0 and not self.schema.is_migrating
         if state.outgoing or can_copy or state.participant.pending is SplitStage.CLEAN or self._can_drain:
             return 0

@@ -28,7 +28,7 @@ class ShareRule(IntEnum):
 
 
 class Locality(IntEnum):
-    """How many of an app's commands are `is_partition_local`. Those look for a marker next to its command."""
+    """How many of an app's commands look for a marker next to its command. Only logs up to release 0.9.0 have any."""
 
     NONE = 0
     SOME = 1

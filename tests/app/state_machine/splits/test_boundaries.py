@@ -55,7 +55,7 @@ class Part:
 
     def record(self, *writes, messages=(), receipt=None, requests=()):
         resharder, was_paused = self.resharder, self.resharder.is_paused
-        step = resharder.plan(self.mailbox, Locality.NONE, self.locking) if resharder.is_active else None
+        step = resharder.plan(self.mailbox, self.locking) if resharder.is_active else None
         sent, resharder.state.outgoing = resharder.state.outgoing, []
         if receipt:
             self.mailbox.settle(receipt)
