@@ -23,7 +23,7 @@ _TEXT: Final = "x" * 200
 _DAY: Final = timedelta(days=1)
 _SETTLE_S: Final = 2.0
 
-app = App("backlogs", edition=2027)
+app = App("backlogs")
 
 
 @dataclass

@@ -14,8 +14,11 @@ ROOT = Path(__file__).parents[1]
 EXPORTS = ROOT / "build" / "against"
 BASELINE = "3ca85b60"
 """Release 0.4.0, against which some rows have their targets."""
+PREVIOUS = "3e9a859c"
+"""Release 0.9.0."""
 
 _HARNESS = ("row_process.py", "measures.py", "driving.py")
+_NO_EDITION = "edition: Literal[2027] | None = None"
 
 
 def resolve(name: str) -> str:
@@ -68,7 +71,14 @@ def baseline_tree(commit: str = BASELINE) -> Path:
 def _with_benchmarks(tree: Path) -> Path:
     unwanted = shutil.ignore_patterns("__pycache__")
     shutil.copytree(ROOT / "benchmarks", tree / "benchmarks", ignore=unwanted, dirs_exist_ok=True)
+    _select_todays_rules(tree / "ropewalk" / "app" / "application.py")
     return tree
+
+
+def _select_todays_rules(source: Path) -> None:
+    """Make the edition the default of a release up to 0.9.0, so that both sides run an app under the same rules."""
+    if source.exists() and _NO_EDITION in (text := source.read_text()):
+        source.write_text(text.replace(_NO_EDITION, "edition: Literal[2027] | None = 2027"))
 
 
 def _exported(commit: str, tree: Path) -> Path:

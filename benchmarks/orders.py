@@ -46,7 +46,7 @@ Line: Any = make_dataclass("Line", _line_fields.items(), namespace={"__module__"
 _fields = [("id", int), ("number", str), ("customer", int), ("state", State), ("lines", list[Line]), _total_field]
 Order: Any = make_dataclass("Order", [*_fields, *_optional_fields], namespace={"__module__": __name__})
 
-app = App("orders", edition=2027, migrations=_migrations)
+app = App("orders", migrations=_migrations)
 orders = app.table(Order)
 by_number = orders.unique("number")
 orders.index("customer")

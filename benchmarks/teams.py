@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 from ropewalk import App
 
-orders, billing = App("orders", edition=2027), App("billing", edition=2027)
+orders, billing = App("orders"), App("billing")
 
 
 @dataclass

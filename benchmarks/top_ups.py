@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from ropewalk import App
 from ropewalk.events.kafka import KafkaTopic
 
-app = App("top-ups", edition=2027)
+app = App("top-ups")
 
 
 @dataclass

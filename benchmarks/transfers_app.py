@@ -8,7 +8,7 @@ from ropewalk import App
 
 OPENING_CENTS = 10**9
 
-app = App("transfers", edition=2027)
+app = App("transfers")
 
 
 class Account(BaseModel):

@@ -12,7 +12,7 @@ from msgspec import Meta
 
 from ropewalk import App, Flow, Refuse, RetryAfter, this_step
 
-app = App("assistant", edition=2027)
+app = App("assistant")
 
 HISTORY_MAX = 20
 NEEDS_APPROVAL = {"email"}

@@ -4,7 +4,7 @@ from dataclasses import dataclass, field
 
 from ropewalk import App
 
-app = App("carts", edition=2027)
+app = App("carts")
 
 
 @dataclass

@@ -4,7 +4,7 @@ from dataclasses import dataclass, field
 
 from ropewalk import App, Refuse
 
-app = App("seats", edition=2027)
+app = App("seats")
 
 
 @dataclass

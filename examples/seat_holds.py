@@ -5,7 +5,7 @@ from uuid import UUID, uuid4
 
 from ropewalk import App, Refuse
 
-app = App("holds", edition=2027)
+app = App("holds")
 
 
 @dataclass

@@ -23,7 +23,7 @@ class Ticket:
     guest: str
 
 
-app = App("seats", edition=2027)
+app = App("seats")
 tickets = app.table(Ticket, key=("show", "seat"))
 
 

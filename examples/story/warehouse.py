@@ -28,7 +28,7 @@ LON = 13.4
 TWICE, LATE = ("van-1", 4), ("van-1", 7)
 """The van and the stop whose report comes twice, and those whose report comes late."""
 
-app = App("warehouse", edition=2027)
+app = App("warehouse")
 
 
 @dataclass

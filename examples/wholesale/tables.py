@@ -6,7 +6,7 @@ from msgspec import Struct
 
 from ropewalk import App
 
-app = App("wholesale", edition=2027)
+app = App("wholesale")
 
 DISTRICTS = range(1, 11)
 

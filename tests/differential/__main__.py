@@ -1,4 +1,4 @@
-"""Compares replies and stored rows with those of release 0.4.0: `python -m tests.differential --seeds 200`."""
+"""Compares replies and stored rows with those of release 0.9.0: `python -m tests.differential --seeds 200`."""
 
 import logging
 import sys

@@ -1,4 +1,4 @@
-"""The histories of release 0.4.0, and their comparison with the checkout's."""
+"""The histories of release 0.9.0, and their comparison with the checkout's."""
 
 import json
 import os
@@ -8,14 +8,14 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import zip_longest
 from pathlib import Path
 
-from benchmarks.commits import BASELINE, ROOT, tree_of
+from benchmarks.commits import PREVIOUS, ROOT, baseline_tree
 
 CONTEXT_CHARS = 400
 
 
 def released_histories(seeds: Sequence[int], calls: int) -> Iterator[list[str]]:
     """Run histories on the release's source, in a process of their own."""
-    tree = tree_of(BASELINE)
+    tree = baseline_tree(PREVIOUS)
     command = [sys.executable, "-m", "tests.differential.histories", *map(str, (calls, *seeds))]
     env = os.environ | {"PYTHONPATH": str(ROOT)}
     with subprocess.Popen(command, cwd=tree, env=env, stdout=subprocess.PIPE, text=True) as process:
@@ -31,5 +31,5 @@ def first_difference(released: Iterable[str], current: Iterable[str]) -> str:
         if old != new:
             at = len(os.path.commonprefix([old, new]))  # noqa: RUF071 - these are not paths
             around = slice(max(0, at - CONTEXT_CHARS), at + CONTEXT_CHARS)
-            return f"{old[:60]}…\n  0.4.0: {old[around]}\n  now:   {new[around]}"
+            return f"{old[:60]}…\n  0.9.0: {old[around]}\n  now:   {new[around]}"
     return ""

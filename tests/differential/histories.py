@@ -1,4 +1,4 @@
-"""Seeded histories, as lines of replies and of changes to the stored bytes. They also run on release 0.4.0.
+"""Seeded histories, as lines of replies and of changes to the stored bytes. They also run on release 0.9.0.
 
 python -m tests.differential.histories CALLS SEED…
 """
@@ -16,10 +16,10 @@ from typing import Any
 import click
 import msgspec
 import pytest
-from ropewalk.app.machine import AppMachine
-from ropewalk.app.store.keys import END
-from ropewalk.app.store.schema import COUNTS, prefix_of
-from ropewalk.core.ordered_store import OrderedStore, StoreSizes
+from ropewalk.app.state_machine.machine import AppMachine
+from ropewalk.app.database.store.keys import END
+from ropewalk.app.database.store.schema import COUNTS, prefix_of
+from ropewalk.core.lsm.ordered_store import OrderedStore, StoreSizes
 
 import ropewalk
 from examples import wholesale
@@ -126,7 +126,7 @@ def small_stores(app: App, sizes: dict[str, Any]) -> Iterator[None]:
         patch.setattr("ropewalk.app.testing.forbidding_io", nullcontext)
         patch.setattr(AppMachine, "check", lambda _: None)
         patch.setattr(AppMachine, "check_invariants", lambda *_, **__: None)
-        # A pause of the machine would end a record early. Release 0.4.0 has only some of these modules.
+        # A pause of the machine would end a record early.
         for name, module in [*sys.modules.items()]:
             if name.startswith("ropewalk.app.") and "RECORD_RUN_S" in vars(module):
                 patch.setattr(module, "RECORD_RUN_S", 3_600)

@@ -1,4 +1,4 @@
-"""Seeded histories give the replies and stored rows of release 0.4.0."""
+"""Seeded histories give the replies and stored rows of release 0.9.0."""
 
 import json
 import re
@@ -7,7 +7,7 @@ from itertools import chain
 
 import pytest
 
-from benchmarks.commits import BASELINE, resolve
+from benchmarks.commits import PREVIOUS, resolve
 from ropewalk.app.state_machine.state import AppState
 from tests.differential.comparison import first_difference, released_histories
 from tests.differential.histories import history
@@ -18,10 +18,8 @@ SEEDS, CALLS = (0, 1, 2, 3, 4, 6), 90
 
 @pytest.fixture(scope="module")
 def released():
-    if sys.version_info >= (3, 14):
-        skip_as_impossible("release 0.4.0 does not run on this Python")
     try:
-        resolve(BASELINE)
+        resolve(PREVIOUS)
     except ValueError:
         skip_as_impossible("this clone lacks the history of the releases")
     return dict(zip(SEEDS, released_histories(SEEDS, CALLS), strict=True))

@@ -1,4 +1,4 @@
-"""A random app whose commands treat their rows untidily. It uses only the public API of release 0.4.0."""
+"""A random app whose commands treat their rows untidily. It uses only the public API of release 0.9.0."""
 
 import copy
 from collections.abc import Callable, Iterator
@@ -164,7 +164,7 @@ class Script:
     def key(self, row: Any = None) -> Any:
         values = tuple(getattr(row, each) if row else self.value(each) for each in self.target.key)
         if self.random.random() < 0.1:
-            # No text: release 0.4.0 missed the row 2 under "2", which has been corrected.
+            # No text: release 0.9.0 missed the row 2 under "2", which has been corrected.
             values = tuple(map(self.random.choice((float, Decimal, bool)), values))
         return values if len(values) > 1 else values[0]
 

@@ -38,7 +38,7 @@ def build(release):
         migrations.append(Migration(1, "Money", convert=to_cents, dropped=["euros"], changes=["cents"]))
     if release.mistake == "a migration that fails on a row":
         migrations.append(Migration(len(migrations) + 1, "Payment", convert=fail_on_one_row, changes=["times"]))
-    app = App("bank", edition=2027, migrations=migrations)
+    app = App("bank", migrations=migrations)
 
     @dataclass
     class Money:

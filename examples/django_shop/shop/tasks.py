@@ -5,7 +5,7 @@ from django.db import connection, transaction
 from ropewalk import App, this_step
 from shop.models import Order
 
-app = App("shop", edition=2027)
+app = App("shop")
 
 
 @app.job(at_once=4)

@@ -30,7 +30,7 @@ HOUR_S = 3_600
 
 def chats(**options):
     """Return an app whose conversation continues after each message. It ends with "bye", and is undone by "no"."""
-    app, calls, undone, hooks = App("chats", edition=2027), [], [], []
+    app, calls, undone, hooks = App("chats"), [], [], []
 
     async def reply(text: str) -> None:
         calls.append((text, this_step().key))
@@ -78,7 +78,7 @@ def chats(**options):
 
 
 def single(function, **options):
-    return (app := App("single", edition=2027)), app.workflow(reuse="same", **options)(function)
+    return (app := App("single")), app.workflow(reuse="same", **options)(function)
 
 
 def test_each_run_gets_the_unread_signals_in_order_and_new_keys_and_the_caller_the_last_result():
@@ -189,7 +189,7 @@ def test_migrated_arguments_are_passed_on_and_not_migrated_again():
         class Budget:
             amount: Decimal
 
-        app = App("budgets", edition=2027, migrations=[Migration(1, "Budget", upgrade=to_cents, raw=True)] * is_new)
+        app = App("budgets", migrations=[Migration(1, "Budget", upgrade=to_cents, raw=True)] * is_new)
 
         @app.workflow
         async def spend(flow: Flow, budget: Budget, left: int) -> Decimal:
@@ -327,7 +327,7 @@ def test_a_mistake_makes_the_run_stuck_and_undoes_nothing(function, count, why, 
 
 @pytest.mark.parametrize("is_cancelled", [False, True])
 def test_a_child_must_be_awaited_or_cancelled_and_ends_before_the_next_run(is_cancelled):
-    app, events = App("races", edition=2027), []
+    app, events = App("races"), []
 
     async def note(text: str) -> None:
         events.append(text)
@@ -364,7 +364,7 @@ def test_a_child_must_be_awaited_or_cancelled_and_ends_before_the_next_run(is_ca
 
 @pytest.mark.parametrize("is_child", [False, True])
 def test_commands_jobs_children_and_once_in_take_effect_in_each_run(is_child):
-    app, keys, rows = App("kinds", edition=2027), [], []
+    app, keys, rows = App("kinds"), [], []
 
     @dataclass
     class Count:

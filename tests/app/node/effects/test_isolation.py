@@ -19,7 +19,7 @@ from tests.app.node.effects.journals import virtual_node
 
 def stuck_beside_another_run(place):
     """Return why a faulty run is stuck. Another run's step is in progress meanwhile, and must be called once."""
-    app, calls = App("desk", edition=2027), []
+    app, calls = App("desk"), []
     translated = asyncio.Event()
 
     async def translate() -> None:

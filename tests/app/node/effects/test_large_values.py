@@ -36,7 +36,7 @@ TOO_LARGE = rf"has 1000\d+ bytes, over the limit of {VALUE_BYTES_MAX}\."
 
 def library(**options):
     """Return an app with a function of each kind that makes a text, and one that measures it."""
-    app, undone = App("library", edition=2027), []
+    app, undone = App("library"), []
 
     async def plain_text(size: int) -> str:
         return "x" * size

@@ -13,7 +13,7 @@ from tests.app.node.effects.journals import operate, settle, view
 
 
 def hotel(body, **options):
-    app, effects = App("hotel", edition=2027), []
+    app, effects = App("hotel"), []
 
     async def charge() -> None:
         effects.append("charge")

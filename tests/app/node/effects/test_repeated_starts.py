@@ -24,7 +24,6 @@ def budgets(*, is_migrated):
     app, heard = (
         App(
             "budgets",
-            edition=2027,
             migrations=[Migration(1, "plan", convert=in_cents, dropped=["dollars"])] * is_migrated,
         ),
         [],

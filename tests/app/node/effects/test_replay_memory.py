@@ -14,7 +14,7 @@ PAGES, PAGE_BYTES = 6, 400_000
 
 def documents():
     """Return an app whose runs pass pages from step to step, wait, and then all meet in one step."""
-    app, stored, meeting = App("documents", edition=2027), asyncio.Semaphore(0), SimpleNamespace(barrier=None)
+    app, stored, meeting = App("documents"), asyncio.Semaphore(0), SimpleNamespace(barrier=None)
 
     async def fetch(number: int) -> str:
         return str(number) * PAGE_BYTES
@@ -68,7 +68,7 @@ def test_runs_that_wake_together_take_the_memory_of_a_few_journals():
 
 
 def test_each_undo_gets_the_large_result_that_the_replay_has_dropped():
-    app, results = App("scans", edition=2027), []
+    app, results = App("scans"), []
 
     async def scan(letter: str) -> str:
         return letter * 5_000

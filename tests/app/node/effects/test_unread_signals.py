@@ -23,7 +23,7 @@ HOUR_S = 3_600
 
 def reviews(migrations=(), **options):
     """Return an app whose run sleeps for ten minutes of each hour, and then waits for that turn's approval."""
-    app, approvals = App("reviews", edition=2027, migrations=migrations), []
+    app, approvals = App("reviews", migrations=migrations), []
 
     async def note(approval: str | None) -> None:
         approvals.append(approval)
@@ -164,7 +164,7 @@ def test_an_operator_finds_the_run_of_a_notice():
 
 def races():
     """Return an app whose every run takes the oldest signal of three names, of which `once` is not queued."""
-    app = App("races", edition=2027)
+    app = App("races")
 
     @app.workflow(queued=["a", "b"])
     async def race(flow: Flow, heard: list[int], count: int) -> list[int]:

@@ -23,7 +23,7 @@ def with_branch(id: int) -> dict:
 
 
 migrations = [Migration(1, "Account", convert=with_branch, changes=["branch"])] if IS_MIGRATED else []
-app = App("bank", edition=2027, migrations=migrations)
+app = App("bank", migrations=migrations)
 
 if IS_MIGRATED:
 

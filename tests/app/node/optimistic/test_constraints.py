@@ -17,7 +17,7 @@ START = datetime.fromtimestamp(1_700_000_000, UTC)
 
 NUMBERS = count(1)
 
-app = App("theater", edition=2027)
+app = App("theater")
 
 
 @dataclass
