@@ -16,16 +16,16 @@ from typing import Any
 import click
 import msgspec
 import pytest
-from ropewalk.app.state_machine.machine import AppMachine
-from ropewalk.app.database.store.keys import END
-from ropewalk.app.database.store.schema import COUNTS, prefix_of
-from ropewalk.core.lsm.ordered_store import OrderedStore, StoreSizes
 
 import ropewalk
 from examples import wholesale
 from examples.wholesale.workload import Size, random_call
 from ropewalk import App
+from ropewalk.app.database.store.keys import END
+from ropewalk.app.database.store.schema import COUNTS, prefix_of
+from ropewalk.app.state_machine.machine import AppMachine
 from ropewalk.app.testing import AppTest
+from ropewalk.core.lsm.ordered_store import OrderedStore, StoreSizes
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.storage.files import FileSegmentStore
 from tests.differential import untidy

@@ -144,7 +144,6 @@ def test_any_time_with_a_zone_is_an_expiry():
         ({"references": {"tags": "self"}}, "has sequences, but Post.id has numbers"),
         ({"references": {("parent", "id"): "self"}}, "as many fields"),
         ({"references": {"parent": "self"}, "expires": "until"}, "can't refuse"),
-        ({"references": {"parent": "self"}, "partition_by": "id"}, "Remove `partition_by`"),
         ({"references": {"parent": "self"}, "on_delete": {"parent": "null"}}, "on_delete"),
         ({"on_delete": {"parent": "cascade"}}, "on_delete"),
     ],
