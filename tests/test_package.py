@@ -49,34 +49,6 @@ def test_the_wheel_serves_its_own_copy_of_swagger_ui_with_the_licence(built: Pat
     assert {each.name for each in Path(folder).iterdir()} == {"LICENSE", *served}
 
 
-OLD_PROGRAM = """
-from ropewalk.edge.interface import Interface
-from ropewalk.edge.offers import Terms, operations_of
-
-router: Interface = Interface(usual_statuses=True)
-deadline_s: float = Terms().deadline_s
-wrong: str = operations_of([])
-"""
-
-
-def test_old_module_paths_of_the_wheel_have_types_and_still_run(built: Path, tmp_path: Path) -> None:
-    with ZipFile(built) as wheel:
-        wheel.extractall(tmp_path)
-    (tmp_path / "program.py").write_text(OLD_PROGRAM)
-    subprocess.run([sys.executable, "program.py"], cwd=tmp_path, check=True)
-    command = [
-        sys.executable,
-        "-m",
-        "mypy",
-        "--strict",
-        "--follow-imports=silent",
-        "--no-site-packages",
-        "program.py",
-    ]
-    checked = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
-    assert re.findall(r"^(\S+): error: .*\[(.+)\]$", checked.stdout, re.MULTILINE) == [("program.py:7", "assignment")]
-
-
 def test_the_release_has_the_same_version_everywhere() -> None:
     version = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
     released = re.findall(r"^- \[(\d.+)\]\((docs/releases/.+)\)$", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)

@@ -306,21 +306,13 @@ class Authenticator(CachingGuard):
     async def _holder(self, token: str, who: bytes, address: str) -> Verified:
         verified = await self._bearer(token, address)
         if who and PROXY in verified.caller.roles:
-            user = await self._proxied(verified, who)
-            # The proxies of two tenants may each have a user of this name, who must never share replies.
-            return user if verified.caller.only else self._with_key_space(user)
-        return self._with_key_space(verified)
-
-    def _with_key_space(self, verified: Verified) -> Verified:
-        """Keep a limited caller's request ids of 0.3.0 until `strict` is set, so that retries span an upgrade."""
-        if self.access.is_strict or not verified.caller.only:
-            return verified
-        return verified._replace(caller=replace(verified.caller, shares_keys=True))
+            return await self._proxied(verified, who)
+        return verified
 
     async def _without_authorization(self, scope: Scope) -> Verified:
         self._check_confirmed()
         if OWN_CREDENTIAL in scope and (caller := await scope[OWN_CREDENTIAL](scope)) is not None:
-            return self._with_key_space(await self._with_grant(Verified(caller)))
+            return await self._with_grant(Verified(caller))
         for source in self.sources:
             if (caller := await source(scope)) is not None:
                 return Verified(caller)

@@ -34,9 +34,6 @@ hosts = {hosts}
 # Set this to false behind a proxy that does TLS.
 tls = {tls}
 
-# Refuse to serve this data without --access, and check the callers of `app.router`.
-strict = true
-
 # The roles of callers without a credential, such as ["guest"] for a public catalogue.
 anonymous = []
 

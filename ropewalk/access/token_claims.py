@@ -27,7 +27,7 @@ _PRIVATE_USER: Final = re.compile(r"(?:^|/)(Patient|RelatedPerson)/([^/]+)")
 _Json = Mapping[str, Any]
 
 
-def holder_of(header: _Json, claims: _Json, settings: OidcSettings, *, is_strict: bool = False) -> Verified:
+def holder_of(header: _Json, claims: _Json, settings: OidcSettings) -> Verified:
     """Return the caller that a token describes. Raises Problem (401) if a claim is missing or invalid."""
     _check_audience(claims, settings)
     if not settings.id_tokens and _is_id_token(header, claims):
@@ -43,7 +43,7 @@ def holder_of(header: _Json, claims: _Json, settings: OidcSettings, *, is_strict
     only = {kind: owner for kind in settings.only_claims if (owner := _owner(claims, kind, settings)) is not None}
     if "patient" in claims and "patient" not in only and _is_for_one_patient(scopes, acts_as):
         levels = _levels(scopes)
-        if is_strict and "patient" in levels and len(levels) > 1 and not _PRIVATE_USER.search(acts_as):
+        if "patient" in levels and len(levels) > 1 and not _PRIVATE_USER.search(acts_as):
             # It would seem limited, but reach every patient once its user declines the `patient/` scopes.
             raise bad_credential(
                 "The token mixes `patient/` with `user/` or `system/` scopes. Request one kind, or limit every "

@@ -179,7 +179,7 @@ class TokenVerifier:
                             leeway=LEEWAY_S,
                             options={"require": ["exp", "sub"], "verify_iat": False, "verify_aud": False},
                         )
-                        return holder_of(header, claims, settings, is_strict=self._access.is_strict)
+                        return holder_of(header, claims, settings)
         except jwt.ExpiredSignatureError:
             raise bad_credential("The token has expired. Get a new one.") from None
         except jwt.InvalidIssuerError:

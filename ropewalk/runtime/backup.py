@@ -337,7 +337,7 @@ async def _referenced(stores: Sequence[BackupBlobs]) -> dict[str, ReferencedBlob
 def _access_of(node: Node) -> str:
     if node.access is None:
         return node.cluster.stored_access
-    return "secured" if node.access.is_strict else "guarded"
+    return "secured"
 
 
 class Backup:

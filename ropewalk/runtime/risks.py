@@ -132,13 +132,6 @@ def _of_access(access: "AccessFolder | None") -> Iterator[Risk]:
             "Anybody who reaches the port can do what those roles permit.",
             "Remove them from `anonymous` in access.toml, and give each caller a key.",
         )
-    if not access.is_strict:
-        yield Risk(
-            "access_not_strict",
-            "The access folder is not strict.",
-            "A start that forgets --access serves the data to everybody, and `app.router` checks no credentials.",
-            "Set `strict = true` in access.toml.",
-        )
 
 
 def _of_archive(cluster: Cluster, engine: Engine) -> Iterator[Risk]:

@@ -161,9 +161,8 @@ def test_a_router_without_get_answers_queries_only_by_post() -> None:
     assert routed_statuses(c, router, "GET /queries/authors", "POST /queries/authors") == [405, 200]
 
 
-@pytest.mark.parametrize("strict", ["true", "false"])
-def test_every_worker_guards_the_mount_and_with_a_strict_folder_the_router(tmp_path, strict: str) -> None:
-    folder = access_folder(tmp_path / "acc", strict=strict)
+def test_every_worker_guards_the_mount_and_the_router(tmp_path) -> None:
+    folder = access_folder(tmp_path / "acc")
     admin = bearer((folder / "admin.key").read_text().strip())
 
     def sign_in(request: Request) -> None:
@@ -184,15 +183,12 @@ def test_every_worker_guards_the_mount_and_with_a_strict_folder_the_router(tmp_p
             assert (await http.get("/ops/metrics", headers=monitor)).status_code == 200
             assert problem(await http.post("/ops/backup", headers=monitor)) == (403, "may_not")
             anonymous = await http.post("/open/queries/me")
-            if strict == "true":
-                assert (anonymous.status_code, anonymous.headers["www-authenticate"]) == (401, "Bearer")
-                rights = {"name": f"{key_name}-ada", "roles": ["client"], "only": ADA.only}
-                ada = bearer((await http.post("/ops/access/keys", json=rights, headers=admin)).json()["key"])
-                assert (await http.post("/open/queries/me", headers=ada)).json()["answer"]["only"] == ADA.only
-                for headers, status in ((bearer("rwk_wrong"), 401), (monitor, 403), (ada, 403)):
-                    assert (await http.post("/open/commands/move", json={}, headers=headers)).status_code == status
-            else:
-                assert anonymous.json()["answer"] is None
+            assert (anonymous.status_code, anonymous.headers["www-authenticate"]) == (401, "Bearer")
+            rights = {"name": f"{key_name}-ada", "roles": ["client"], "only": ADA.only}
+            ada = bearer((await http.post("/ops/access/keys", json=rights, headers=admin)).json()["key"])
+            assert (await http.post("/open/queries/me", headers=ada)).json()["answer"]["only"] == ADA.only
+            for headers, status in ((bearer("rwk_wrong"), 401), (monitor, 403), (ada, 403)):
+                assert (await http.post("/open/commands/move", json={}, headers=headers)).status_code == status
             assert (await http.post("/queries/me")).json()["answer"]["name"] == "key:ada"
             assert problem(await http.post("/commands/close", json={})) == (403, "may_not")
             assert problem(await http.post("/commands/move", json={"source": "bob"})) == (403, "may_not")
@@ -209,10 +205,9 @@ def test_every_worker_guards_the_mount_and_with_a_strict_folder_the_router(tmp_p
             await check(one, "one")
             await check(other, "other")
             assert await other.authors.call() == ["key:ada"] * 2
-        if strict == "true":
-            with pytest.raises(Rejected, match="no_access=True"):
-                await one.app.open(engine).__aenter__()
-        async with one.app.open(engine, no_access=strict == "true"):
+        with pytest.raises(Rejected, match="no_access=True"):
+            await one.app.open(engine).__aenter__()
+        async with one.app.open(engine, no_access=True):
             assert len(await one.authors.call()) == 2
 
     asyncio.run(main())
@@ -241,13 +236,13 @@ def reports() -> SimpleNamespace:
 
 
 @pytest.mark.anyio
-async def test_a_proxys_user_who_is_limited_by_a_grant_keeps_its_keys_until_strict(tmp_path) -> None:
-    async with secured(reports().app.service(), access_folder(tmp_path, strict="false")) as site:
+async def test_a_proxys_user_who_is_limited_by_a_grant_has_keys_of_its_own(tmp_path) -> None:
+    async with secured(reports().app.service(), tmp_path) as site:
         ada = await site.key("gate", "proxy", "client") | {"ropewalk-who": "ada", "idempotency-key": '"1"'}
         grant = {"roles": ["client"], "only": {"customer": "ada"}}
         (await site.http.put("/access/callers/proxy:ada", json=grant, headers=site.admin)).raise_for_status()
         response = await site.http.post("/job-runs/render", json={"customer": "ada"}, headers=ada)
-        assert "render~proxy%3Aada:1" in response.text
+        assert "render~proxy%3Aada%0Acustomer%3Dada:1" in response.text
 
 
 @pytest.mark.anyio

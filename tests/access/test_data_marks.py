@@ -7,7 +7,7 @@ import msgspec
 import pytest
 from click.testing import CliRunner
 
-from ropewalk import open_engine
+from ropewalk import App, open_engine
 from ropewalk.access import open_guarded_nodes
 from ropewalk.access.data_marks import may_have_grants
 from ropewalk.cli.data.restore import restore
@@ -28,27 +28,28 @@ async def open_unguarded(url: str, **options: object) -> str | None:
         return backup.head.access
 
 
-async def test_only_an_express_setting_sets_or_clears_the_mark(tmp_path: Path) -> None:
-    folder, url = access_folder(tmp_path / "acc"), f"sqlite:{tmp_path}/data"
-    file = folder / "node/access.toml"
-    initial = file.read_text()
 
-    async def serve(setting: str) -> tuple[bool, bool]:
-        file.write_text(initial.replace("strict = true", setting))
-        async with secured(SERVICE, folder, open_engine(url)) as site:
-            health = await site.http.get("/health", headers=site.admin)
-            return site.node.access.is_strict, "add `strict = true`" in health.text
 
+@pytest.mark.parametrize("setting", ["", "strict = false", "strict = true"])
+async def test_every_folder_secures_its_data(tmp_path: Path, setting: str) -> None:
+    url = f"sqlite:{tmp_path}/data"
     assert await open_unguarded(url) == "open"
-    assert await serve("") == (False, True)
-    assert await open_unguarded(url) == "guarded"
-    for setting in ("strict = true", ""):
-        assert await serve(setting) == (True, False)
-        assert await open_unguarded(url, no_access=True) == "secured"
-        with pytest.raises(Rejected, match="--no-access"):
-            await open_unguarded(url)
-    assert await serve("strict = false") == (False, False)
-    assert await open_unguarded(url) == "guarded"
+    async with secured(SERVICE, access_folder(tmp_path / "acc", setting), open_engine(url)):
+        pass
+    assert await open_unguarded(url, no_access=True) == "secured"
+    with pytest.raises(Rejected, match="--no-access"):
+        await open_unguarded(url)
+
+
+@pytest.mark.parametrize("value", ["false", "0", 1])
+async def test_only_true_opens_secured_data_to_everybody(tmp_path: Path, value: object) -> None:
+    url = f"sqlite:{tmp_path}/data"
+    async with App("shop").open(url, access=access_folder(tmp_path / "acc") / "node"):
+        pass
+    with pytest.raises(Rejected, match="True or False"):
+        await App("shop").open(url, no_access=value).__aenter__()
+    with pytest.raises(Rejected, match="True or False"):
+        await open_unguarded(url, no_access=value)
 
 
 async def test_a_restore_stays_secured_and_refuses_tokens_until_an_import(tmp_path: Path) -> None:

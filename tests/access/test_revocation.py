@@ -76,13 +76,12 @@ def test_a_node_without_access_control_starts_only_when_no_node_with_it_runs(tmp
 
 
 @pytest.mark.anyio
-async def test_an_embedded_app_without_access_control_joins_with_a_warning(tmp_path) -> None:
+async def test_an_embedded_app_without_access_control_cannot_join(tmp_path) -> None:
     shared = SharedMemory()
-    async with (
-        App("shop").open(shared.engine(), access=access_folder(tmp_path / "acc") / "node"),
-        App("shop").open(shared.engine(), no_access=True) as node,
-    ):
-        await until(lambda: any("admits everybody" in each for each in node.cluster.warnings))
+    async with App("shop").open(shared.engine(), access=access_folder(tmp_path / "acc") / "node"):
+        for options in {}, {"no_access": True}:
+            with pytest.raises(Rejected, match="Another running node of this cluster has access control"):
+                await App("shop").open(shared.engine(), **options).__aenter__()
 
 
 def test_a_refused_node_has_opened_no_log(tmp_path) -> None:

@@ -141,7 +141,7 @@ def check_that_nothing_missing_gives_a_right(
 
     token, file = issuer.bearer(**limited | {"scope": None, "roles": ["staff", "admin"]}), folder / "node/access.toml"
     walk, settings = Walk(http, routes, token), file.read_text()
-    for name in ("strict", "roles", "only_values", "only", "only_claims"):
+    for name in ("roles", "only_values", "only", "only_claims"):
         fewer, count = re.subn(rf"(?m)^{name}[ ._].*$", "", settings)
         assert count == (2 if name == "only" else 1)
         # The node has read the file when it knows the new host name, or reports the file as invalid.

@@ -19,7 +19,7 @@ from tests.runtime.served import client_of, counters
 APP = """
 from ropewalk import App, Flow
 
-app = App("shop", {edition})
+app = App("shop")
 
 @app.workflow(strict=True)
 async def pack(flow: Flow) -> None: ...
@@ -34,12 +34,11 @@ def ids(done):
 
 
 def test_an_open_app_in_memory_fails_until_each_finding_is_ignored(tmp_path):
-    (tmp_path / "shop.py").write_text(APP.format(edition="", strict=""))
+    (tmp_path / "shop.py").write_text(APP.format(strict=""))
     expected = [
         "memory_engine",
         "no_access",
         "no_archive",
-        "no_edition",
         "workflow_not_strict",
         "no_liveness_timeout",
     ]
@@ -51,13 +50,13 @@ def test_an_open_app_in_memory_fails_until_each_finding_is_ignored(tmp_path):
         problem, danger, remedy, _, summary = done.stdout.splitlines()
         assert problem == "workflow_not_strict: These workflows of shop are not strict: ship."
         assert (danger.split()[0], remedy.split()[0]) == ("Danger:", "Remedy:")
-        assert (done.returncode, summary) == (1, "Findings: 1. Ignored: 5. Nodes checked: 1.")
+        assert (done.returncode, summary) == (1, "Findings: 1. Ignored: 4. Nodes checked: 1.")
         assert ropewalk("check", "--url", server.url, *ignoring, "--ignore=workflow_not_strict").returncode == 0
         assert ropewalk("check", "--url", f"{server.url}/wrong").returncode == 69
 
 
 def test_the_remedies_remove_the_findings_on_several_workers(tmp_path, monkeypatch):
-    (tmp_path / "shop.py").write_text(APP.format(edition="edition=2027", strict="strict=True"))
+    (tmp_path / "shop.py").write_text(APP.format(strict="strict=True"))
     access = access_folder(tmp_path / "access")
     options = "--engine sqlite:data --access access/node --archive archive --liveness-timeout 600"
     with running("serve", "shop:app", *options.split(), "--partitions=2", "--workers=2", folder=tmp_path) as server:
@@ -70,14 +69,14 @@ def test_the_remedies_remove_the_findings_on_several_workers(tmp_path, monkeypat
 
 @pytest.mark.anyio
 async def test_only_an_admin_learns_of_lax_access_settings(tmp_path):
-    access_folder(tmp_path, anonymous='["guest", "viewer"]', strict="false")
+    access_folder(tmp_path, anonymous='["guest", "viewer"]')
     async with secured(counters(), tmp_path) as server:
         for headers, status in ({}, 401), (await server.key("ada", "operator", "auditor", "backup"), 403):
             assert (await server.http.get("/cluster/risks", headers=headers)).status_code == status
         risks = (await server.http.get("/cluster/risks", headers=server.admin)).json()["risks"]
     problems = {each["id"]: each["problem"] for each in risks}
     assert problems["anonymous_roles"].endswith("these roles: viewer.")
-    assert ("access_not_strict" in problems, "no_access" in problems) == (True, False)
+    assert "no_access" not in problems
 
 
 @pytest.mark.anyio

@@ -253,7 +253,7 @@ def _promise(place: Path, docstring: str) -> str:
 
 
 _TOOLKITS: Final = frozenset({"cli", "cli_toolkit", "host"})
-"""Packages whose promises concern only the authors of plug-ins, or old programs."""
+"""Packages whose promises concern only the authors of plug-ins."""
 
 _SAID: Final = re.compile(r"^(Promise|Not given|Checked by):(.*?)(?=\n\S|\n\n|\Z)", re.MULTILINE | re.DOTALL)
 

@@ -5,7 +5,7 @@
     system/*.read             SMART 1: `read` is `rs`, `write` is `cud`, and `*` is both
 
 A token with such scopes can do only what they grant. A scope with a query, or one that is malformed, grants nothing.
-Under `strict`, a token needs a scope for everything, and also a role for writes, unless `fhir_needs` says otherwise.
+A token needs a scope for everything, and also a role for writes, unless `fhir_needs` says otherwise.
 
 Checked by: tests/systems/clinical/test_access.py
 """
@@ -42,12 +42,12 @@ class Rights:
         if self._scopes and not caller.acts_as:
             # A backend service has no user, and a patient's app need not ask who its user is.
             self.who = UNNAMED + caller.name
-        is_strict, oidc = (False, None) if access is None else (access.is_strict, access.settings.oidc)
-        needs = (oidc and oidc.fhir_needs) or ("scope_and_role" if is_strict else "scope_or_role")
+        oidc = None if access is None else access.settings.oidc
+        needs = (oidc and oidc.fhir_needs) or "scope_and_role"
         if self._scopes is None and caller.name.startswith("jwt:") and needs != "scope_or_role":
             self._scopes = {}
         self._writes_need_role = self._scopes is None or needs == "scope_and_role" or caller.may("read")
-        if (is_strict or self._scopes is not None) and not self.patient:
+        if not self.patient:
             # Patients and their relatives don't see everything, even if nobody has limited them.
             if self.who.startswith("Patient/"):
                 self.patient = self.who

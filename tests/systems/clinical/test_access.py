@@ -285,25 +285,22 @@ async def test_no_header_gets_past_a_consent(tmp_path) -> None:
         assert (await site.ask("GET", "/audit/seal", **auditor)).json() == seal
 
 
-@pytest.mark.parametrize(("strict", "statuses"), [("true", [403, 403, 403, 200, 403]), ("false", [200] * 4 + [404])])
-async def test_a_strict_site_needs_a_scope_and_for_writes_also_a_role(tmp_path, strict: str, statuses: list) -> None:
-    async with open_clinic(tmp_path, "", strict=strict) as clinic:
+async def test_a_token_needs_a_scope_and_for_writes_also_a_role(tmp_path) -> None:
+    async with open_clinic(tmp_path, "") as clinic:
         token, omar = clinic.token, patient("omar")
-        assert statuses == [
+        statuses = [
             await clinic.status(token("", roles=["client"]), "Patient/omar"),
             await clinic.put(token("", roles=["client"]), omar),
             await clinic.put(token("user/*.cruds"), omar),
             await clinic.put(token("user/*.cruds", roles=["client"]), omar),
             await clinic.status(token("", roles=["viewer"], fhirUser="Patient/rosa"), "Patient/omar"),
         ]
+        assert statuses == [403, 403, 403, 200, 403]
 
 
-@pytest.mark.parametrize(
-    ("strict", "oidc", "status"),
-    [("true", "", 401), ("true", 'only_claims.patient = "patient"', 404), ("false", "", 404)],
-)
-async def test_mixed_scopes_need_a_limit_that_outlasts_them(tmp_path, strict: str, oidc: str, status: int) -> None:
-    async with open_clinic(tmp_path, oidc, strict=strict) as clinic:
+@pytest.mark.parametrize(("oidc", "status"), [("", 401), ('only_claims.patient = "patient"', 404)])
+async def test_mixed_scopes_need_a_limit_that_outlasts_them(tmp_path, oidc: str, status: int) -> None:
+    async with open_clinic(tmp_path, oidc) as clinic:
         assert await clinic.status(clinic.token("patient/*.rs user/*.rs", patient="rosa"), "Patient/omar") == status
 
 

@@ -23,13 +23,8 @@ Identify = Callable[[Scope, bool], Awaitable[Caller | None]]
 """A function that returns a request's caller, given whether its route is public."""
 
 
-async def identify(guard: Guard, scope: Scope, is_public: bool) -> Caller | None:
-    """Return a request's caller, or None if the access folder leaves the login to the program."""
-    return await guard.identify(scope, is_public=is_public) if guard.access.is_strict else None
-
-
 async def ask_leader(stream: FrameStream, scope: Scope, is_public: bool) -> Caller | None:
-    """Have the other end of a new connection run `identify`, and close the connection."""
+    """Have the other end of a new connection identify a request's caller, and close the connection."""
     try:
         await send_scope(stream, scope)
         await stream.send(is_public)
@@ -41,13 +36,14 @@ async def ask_leader(stream: FrameStream, scope: Scope, is_public: bool) -> Call
     if refusal is not None:
         status, name, detail, more, headers = refusal
         raise Problem(HTTPStatus(status), name, detail, more=more, headers=headers)
+    # A leader of 0.9.0 sends None if its access folder is not strict.
     return None if caller is None else msgspec.convert(caller, Caller)
 
 
 async def answer_worker(guard: Guard, stream: FrameStream) -> None:
     """Answer `ask_leader`."""
     try:
-        caller = await identify(guard, await receive_scope(stream), await stream.receive())
+        caller = await guard.identify(await receive_scope(stream), is_public=await stream.receive())
     except Problem as problem:
         await stream.send((None, (int(problem.status), problem.name, str(problem), problem.more, problem.headers)))
     else:
