@@ -64,8 +64,8 @@ class Group(click.Group):
 class LazyGroup(Group):
     """A group whose commands are imported on first use.
 
-    `systems` are lazy subgroups, which help lists first. `old` maps a command's former name to the system that it has
-    moved to, or to its new name. Former names still work, but are not listed.
+    `systems` are lazy subgroups, which help lists first. `old` maps the commands of systems that also work without
+    the system's name to their systems. Help doesn't list them.
     """
 
     def __init__(
@@ -102,9 +102,9 @@ class LazyGroup(Group):
         return None
 
     def _hidden(self, ctx: click.Context, name: str) -> click.Command:
-        """Return a hidden copy of the command that a former name refers to."""
+        """Return a hidden copy of a system's command."""
         found = self.get_command(ctx, self._old[name])
-        command = found.get_command(ctx, name) if isinstance(found, click.Group) and self.system_of(name) else found
+        command = found.get_command(ctx, name) if isinstance(found, click.Group) else None
         if command is None:
             raise LookupError(f"{self._old[name]} has no {name}")
         hidden = copy(command)

@@ -1,7 +1,7 @@
 """How a limited caller's retry finds a reply that was stored when its idempotency keys depended only on its name.
 
-That was so in 0.3.0, and up to 0.9.0 in an access folder without `strict`. Two tenants may use one name, and a stored reply
-doesn't say whose it is. So the leader looks under the earlier id if it doesn't know the current one:
+That was so in 0.3.0, and up to 0.9.0 in an access folder without `strict`. Two tenants may use one name, and a
+stored reply doesn't say whose it is. So the leader looks under the earlier id if it doesn't know the current one:
 
     under the earlier id     the command names its owner    it doesn't
     nothing, or another      runs                           runs

@@ -28,8 +28,6 @@ async def open_unguarded(url: str, **options: object) -> str | None:
         return backup.head.access
 
 
-
-
 @pytest.mark.parametrize("setting", ["", "strict = false", "strict = true"])
 async def test_every_folder_secures_its_data(tmp_path: Path, setting: str) -> None:
     url = f"sqlite:{tmp_path}/data"

@@ -20,7 +20,7 @@ def test_an_operator_sees_what_raised_and_tries_it_again() -> None:
         retried = ropewalk("dead-letters", "retry", "--url", server.url)
         assert retried.stdout == "1 retried, 1 failed again and wait\n"
         # The old name of the command.
-        lines = ropewalk("aside", "list", "--url", server.url, "--json").stdout.splitlines()
+        lines = ropewalk("dead-letters", "list", "--url", server.url, "--json").stdout.splitlines()
         assert [(each["number"], each["attempts"]) for each in map(json.loads, lines)] == [(1, 2)]
         assert "Add --partition" in ropewalk("dead-letters", "retry", "1", "--url", server.url).stderr
         with httpx.Client(base_url=server.url) as client:

@@ -23,7 +23,7 @@ def completed(*words: str) -> list[str]:
 
 @pytest.mark.parametrize("old", OLD)
 def test_an_old_command_works_as_it_always_has(old: str) -> None:
-    new = [OLD[old], old] if OLD[old] in SYSTEMS else [OLD[old]]
+    new = [OLD[old], old]
     within = CliRunner().invoke(main, [*new, "--help"], prog_name="ropewalk")
     alone = CliRunner().invoke(main, [old, "--help"], prog_name="ropewalk")
     assert (alone.exit_code, alone.stdout) == (

@@ -10,7 +10,7 @@ from pathlib import Path
 from ropewalk.cli.launch.local_cluster import local_cluster_of, soon
 from ropewalk.coordination.locks.client import Coordination, connected
 from ropewalk.coordination.sagas.messages import TaskView
-from ropewalk.coordination.sagas.routes import SHOW, START, NewSaga, SagaId
+from ropewalk.coordination.sagas.routes import SHOW, START, ById, NewSaga
 from ropewalk.coordination.sagas.state import State
 from ropewalk.coordination.sagas.worker import working
 from ropewalk.host.tasks import open_tasks
@@ -49,7 +49,7 @@ class Bakery:
         async with connect(f"{self.urls[0]}/bakery") as client:
 
             async def are_done() -> bool | None:
-                states = [(await client.ask(SHOW, SagaId(id_))).summary.state for id_ in ids]
+                states = [(await client.ask(SHOW, ById(id_))).summary.state for id_ in ids]
                 return ({*states} == {State.COMPLETED} and None not in await self.counted("heard", ids)) or None
 
             await soon(are_done)

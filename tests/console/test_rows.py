@@ -53,7 +53,7 @@ class Invoice(BaseModel):
 
 
 app = App("billing")
-invoices = app.table(Invoice, history=timedelta(days=90), private=["iban"])
+invoices = app.table(Invoice, history=timedelta(days=90), private=["iban"], derived=[])
 by_number = invoices.unique("number")
 PAGE = f"/console/tables/billing/Invoice/{encode_key('<a>').hex()}"
 

@@ -25,7 +25,7 @@ from ropewalk.events.webhooks.service import with_webhooks
 from ropewalk.events.webhooks.signatures import secret_text
 from ropewalk.net.http_client.sender import Answer
 from ropewalk.runtime.node import Node
-from ropewalk.runtime.service import Follower
+from ropewalk.runtime.service import Companion
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.storage.views.port import Present, View, ViewEvent
 from ropewalk.testing.virtual_time import run_virtual
@@ -44,11 +44,11 @@ from tests.waiting import until
 def followed_from_afar(service: Service) -> Service:
     """The same service, whose companions follow it and keep their own state over handles to other processes."""
 
-    def far(follower: Follower) -> Follower:
+    def far(follower: Companion) -> Companion:
         def follow(node: Any, own: Any) -> Coroutine[Any, Any, None]:
             return follower.follow(as_elsewhere(node), as_elsewhere(own))
 
-        return Follower(follower.service, follow)
+        return Companion(follower.service, follow)
 
     return msgspec.structs.replace(service, followers=[far(each) for each in service.followers])
 

@@ -24,7 +24,6 @@ from ropewalk.events.subscriptions import (
     Subscription,
     following,
     heard_all,
-    with_follower,
     with_subscriber,
 )
 from ropewalk.http.builtin_routes.event_routes import EventView
@@ -139,7 +138,7 @@ async def wait_until_said(caplog: pytest.LogCaptureFixture, words: str) -> None:
 
 def test_every_event_of_every_partition_takes_effect_once_across_restarts() -> None:
     engine = MemoryEngine()
-    service = with_follower(sales(), counting())
+    service = with_subscriber(sales(), counting())
 
     async def main(amounts: range, total: int) -> None:
         async with open_node(service, engine) as node:
@@ -177,7 +176,7 @@ def test_what_an_event_causes_belongs_to_the_trace_of_the_event(over_http: bool)
 
 def test_how_far_behind_it_is_and_when_it_last_heard_is_shown(monkeypatch: pytest.MonkeyPatch) -> None:
     def shown(name: str) -> float | None:
-        return REGISTRY.get_sample_value(f"ropewalk_follower_{name}", {"service": "totals", "log": "sales/0"})
+        return REGISTRY.get_sample_value(f"ropewalk_subscriber_{name}", {"service": "totals", "log": "sales/0"})
 
     async def main() -> None:
         async with open_node(sales(1), MemoryEngine()) as source, open_node(counting(), MemoryEngine()) as own:
@@ -204,12 +203,12 @@ def test_how_far_behind_it_is_and_when_it_last_heard_is_shown(monkeypatch: pytes
 def test_when_the_followed_service_is_split_nothing_counts_twice_or_not_at_all() -> None:
     async def main() -> None:
         before, after = MemoryEngine(), MemoryEngine()
-        async with open_node(with_follower(sales(2), counting()), before) as node:
+        async with open_node(with_subscriber(sales(2), counting()), before) as node:
             await sell_all(node, range(1, 31))
             await wait_for(node.companions["totals"], 465)
         await split(sales(2), before, after, partitions=4, on_part=lambda _: None)
         await renumber(counting(), before, after)
-        async with open_node(with_follower(sales(4), counting()), after) as node:
+        async with open_node(with_subscriber(sales(4), counting()), after) as node:
             await sell_all(node, range(31, 41))
             await wait_for(node.companions["totals"], 820)
             logs = [(await node.companions["totals"].get(f"sales/{partition}")).value for partition in range(4)]
@@ -225,7 +224,7 @@ class Killed(Exception):
 def test_it_is_killed_anywhere_and_nothing_counts_twice_or_not_at_all() -> None:
     for seed in range(30):
         random, engine = Random(seed), MemoryEngine()
-        service = with_follower(sales(2), counting())
+        service = with_subscriber(sales(2), counting())
         sold = 0
 
         async def until_killed(random: Random, engine: MemoryEngine, service: Service) -> int:
@@ -660,13 +659,13 @@ def test_where_no_service_with_events_answers_it_is_tried_again(caplog: pytest.L
 
 def test_who_can_not_hear_is_refused_and_no_caller_may_say_what_was_heard() -> None:
     with pytest.raises(Rejected, match="Add ReceivedEvent to its `messages`"):
-        with_follower(sales(), counting(messages=None))
+        with_subscriber(sales(), counting(messages=None))
     with pytest.raises(
         Rejected, match="ReceivedEvent has no field 'product', which decides among the 2 partitions of totals"
     ):
-        with_follower(sales(), counting(partitions=2))
+        with_subscriber(sales(), counting(partitions=2))
     with pytest.raises(Rejected, match="sales already has a companion named totals"):
-        with_follower(with_follower(sales(), counting()), counting())
+        with_subscriber(with_subscriber(sales(), counting()), counting())
 
     async def main() -> None:
         async with open_node(counting(), MemoryEngine()) as own:

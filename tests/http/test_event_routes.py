@@ -121,7 +121,7 @@ def test_what_waits_between_partitions_is_in_health_and_in_metrics() -> None:
         # The message may be taken meanwhile.
         assert partition["outbox"] in (before, mailbox.waiting)
         metrics = (await client.get("/metrics")).text
-        assert 'ropewalk_messages_taken_in_total{partition="0",service="town"}' in metrics
+        assert 'ropewalk_messages_accepted_total{partition="0",service="town"}' in metrics
         assert 'ropewalk_outbox_messages{partition="0",service="town"}' in metrics
 
     run(check)

@@ -158,7 +158,7 @@ def test_warnings_of_the_engine_and_the_node_reach_health_status_and_the_console
 
     async def main() -> None:
         async with open_node(counters(), Engine()) as node, serving(node, port=0) as url:
-            node.cluster.warning_sources.append(lambda: ["The clock is wrong."])
+            node.cluster.attention.sources.append(lambda: ["The clock is wrong."])
             expected = [*Engine.warnings, "The clock is wrong."]
             assert (health_of(node).serves, health_of(node).warnings) == (True, expected)
             assert Monitor(node.cluster, folder=None, own=None).note().warnings == expected

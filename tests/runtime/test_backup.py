@@ -13,7 +13,7 @@ from ropewalk.coordination.transactions.client import transact
 from ropewalk.coordination.two_phase_commit import Decision
 from ropewalk.core.consistent_cut import Reached, reached
 from ropewalk.errors import Damaged, NotAccepted, Rejected
-from ropewalk.http.companions import Caller
+from ropewalk.http.companions import CallOptions
 from ropewalk.runtime.backup import open_backup
 from ropewalk.runtime.cluster import Cluster
 from ropewalk.runtime.node import Node
@@ -165,12 +165,12 @@ def test_companions_are_in_it_and_transactions_go_on() -> None:
         async with open_node(bank(2), MemoryEngine(), check=False) as node:
             for name in ("ada", "bob"):
                 await node.call(Deposit(name, 10))
-            await transact(node, Move("m1", "ada", "bob", 1), caller=Caller(deadline_s=5))
+            await transact(node, Move("m1", "ada", "bob", 1), caller=CallOptions(deadline_s=5))
             backup = await back_up(node)
         async with open_node(bank(2), await restored(backup, MemoryEngine()), check=False) as node:
             # The same id again: it is known.
             for id_ in ("m1", "m2"):
-                moved = await transact(node, Move(id_, "ada", "bob", 1), caller=Caller(deadline_s=5))
+                moved = await transact(node, Move(id_, "ada", "bob", 1), caller=CallOptions(deadline_s=5))
                 assert moved.decision == Decision.COMMITTED
             assert [(await node.get(name)).value for name in ("ada", "bob")] == [Account(8), Account(12)]
 

@@ -14,7 +14,7 @@ from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.host.tasks import background_tasks
 from ropewalk.runtime.node import Node, open_node
 from ropewalk.runtime.partition.event_waiters import EventWaiters
-from ropewalk.runtime.service import Follower, Service
+from ropewalk.runtime.service import Companion, Service
 from ropewalk.storage.memory import MemoryEngine
 from tests.runtime.town import SOURCE, TARGET, Fill, Pay, town
 from tests.waiting import Wait
@@ -165,7 +165,7 @@ async def add_up(node: Node, own: Node) -> None:
 def test_a_follower_goes_on_where_its_own_state_says() -> None:
     engine = MemoryEngine()
     adder = Service.keyed("town.adder", commands=Note, value=Note, reply=str, apply=note)
-    service = msgspec.structs.replace(town(1), followers=[Follower(adder, add_up)])
+    service = msgspec.structs.replace(town(1), followers=[Companion(adder, add_up)])
 
     async def main(amounts: list[int], total: int) -> None:
         async with open_node(service, engine) as node, asyncio.timeout(60):

@@ -12,7 +12,7 @@ from ropewalk.core.chain import Position
 from ropewalk.core.codec import encode_value
 from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import Damaged, NotAccepted
-from ropewalk.runtime.partition.local import Leader, lead
+from ropewalk.runtime.partition.local import LocalPartition, lead
 from ropewalk.runtime.partition.writer import Identity
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.storage.read_levels import STRONG, AtLeast, ReadLevel, Stale
@@ -32,7 +32,7 @@ class WatchedLog(GatedLog):
         return await super().last()
 
 
-def run(body: Callable[[Leader, WatchedLog], Awaitable[None]]) -> None:
+def run(body: Callable[[LocalPartition, WatchedLog], Awaitable[None]]) -> None:
     async def main() -> None:
         log = WatchedLog()
         storage = (await MemoryEngine().open("counter", 0))._replace(log=log)
@@ -42,11 +42,11 @@ def run(body: Callable[[Leader, WatchedLog], Awaitable[None]]) -> None:
     asyncio.run(main())
 
 
-async def value(leader: Leader, level: ReadLevel) -> object:
+async def value(leader: LocalPartition, level: ReadLevel) -> object:
     return msgspec.msgpack.decode((await leader.read(encode_value("a"), level=level)).answer)
 
 
-async def refusal(leader: Leader, level: ReadLevel) -> str:
+async def refusal(leader: LocalPartition, level: ReadLevel) -> str:
     with pytest.raises(NotAccepted) as refused:
         await value(leader, level)
     return str(refused.value)
@@ -63,7 +63,7 @@ async def turns() -> None:
 
 
 def test_a_strong_read_asks_the_log_how_far_it_goes() -> None:
-    async def body(leader: Leader, log: WatchedLog) -> None:
+    async def body(leader: LocalPartition, log: WatchedLog) -> None:
         await leader.submit([request(Add("a", 1))])
         asked = log.asked
         assert await value(leader, STRONG) == 1
@@ -73,7 +73,7 @@ def test_a_strong_read_asks_the_log_how_far_it_goes() -> None:
 
 
 def test_a_strong_read_goes_past_a_late_repeat_in_the_log() -> None:
-    async def body(leader: Leader, log: WatchedLog) -> None:
+    async def body(leader: LocalPartition, log: WatchedLog) -> None:
         await leader.submit([request(Add("a", 1))])
         (record,) = await log.read(after=Position(1), limit=1)
         await log.append(record.payload)
@@ -86,7 +86,7 @@ def test_a_strong_read_goes_past_a_late_repeat_in_the_log() -> None:
 
 @pytest.mark.parametrize("level", [at_least(2), at_least(99, log="other/0"), Stale(60.0)], ids=repr)
 def test_a_state_that_satisfies_the_level_already_answers_without_asking_the_log(level: ReadLevel) -> None:
-    async def body(leader: Leader, log: WatchedLog) -> None:
+    async def body(leader: LocalPartition, log: WatchedLog) -> None:
         await leader.submit([request(Add("a", 1))])
         asked = log.asked
         assert await value(leader, level) == 1
@@ -96,7 +96,7 @@ def test_a_state_that_satisfies_the_level_already_answers_without_asking_the_log
 
 
 def test_a_state_older_than_the_bound_is_brought_up_to_date() -> None:
-    async def body(leader: Leader, log: WatchedLog) -> None:
+    async def body(leader: LocalPartition, log: WatchedLog) -> None:
         asked = log.asked
         await value(leader, Stale(0.0))
         assert log.asked > asked
@@ -105,7 +105,7 @@ def test_a_state_older_than_the_bound_is_brought_up_to_date() -> None:
 
 
 def test_at_least_waits_for_a_write_that_is_under_way() -> None:
-    async def body(leader: Leader, log: WatchedLog) -> None:
+    async def body(leader: LocalPartition, log: WatchedLog) -> None:
         log.gate.clear()
         async with asyncio.TaskGroup() as tasks:
             write = tasks.create_task(leader.submit([request(Add("a", 5))]))
@@ -120,7 +120,7 @@ def test_at_least_waits_for_a_write_that_is_under_way() -> None:
 
 
 def test_a_reader_who_has_gone_does_not_hold_up_the_others() -> None:
-    async def body(leader: Leader, log: WatchedLog) -> None:
+    async def body(leader: LocalPartition, log: WatchedLog) -> None:
         log.gate.clear()
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(leader.submit([request(Add("a", 5))]))
@@ -135,7 +135,7 @@ def test_a_reader_who_has_gone_does_not_hold_up_the_others() -> None:
 
 
 def test_a_reader_who_waits_for_what_never_comes_does_not_hold_up_a_stop() -> None:
-    async def body(leader: Leader, _: WatchedLog) -> None:
+    async def body(leader: LocalPartition, _: WatchedLog) -> None:
         async with asyncio.TaskGroup() as tasks:
             read = tasks.create_task(refusal(leader, at_least(99)))
             await turns()
@@ -150,7 +150,7 @@ def test_a_reader_of_a_partition_that_ends_is_told_so() -> None:
     async def torn(**_: object) -> NoReturn:
         raise Damaged("the log is torn")
 
-    async def body(leader: Leader, log: WatchedLog) -> None:
+    async def body(leader: LocalPartition, log: WatchedLog) -> None:
         log.read = torn  # type: ignore[method-assign]
         assert "the log is torn" in await refusal(leader, at_least(99))
 

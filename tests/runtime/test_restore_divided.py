@@ -10,7 +10,7 @@ import pytest
 from ropewalk import open_node
 from ropewalk.coordination.transactions.client import transact
 from ropewalk.errors import Rejected
-from ropewalk.http.companions import Caller
+from ropewalk.http.companions import CallOptions
 from ropewalk.runtime import BACKUP_BLOBS, BackupBlobs, extend
 from ropewalk.runtime.node import Node
 from ropewalk.runtime.restore import restore_divided
@@ -69,7 +69,7 @@ async def move_all(node: Node, moved: dict[str, int], *, begin: int) -> None:
     for number in range(begin, begin + 40):
         source, target = NAMES[number % 12], NAMES[(number * 5 + 1) % 12]
         if source != target:
-            await transact(node, Move(f"m{number}", source, target, 1), caller=Caller(deadline_s=20))
+            await transact(node, Move(f"m{number}", source, target, 1), caller=CallOptions(deadline_s=20))
             moved[f"m{number}"] = number
 
 

@@ -8,7 +8,7 @@ import pytest
 from ropewalk.coordination.transactions.client import transact, transactions
 from ropewalk.coordination.two_phase_commit import Decision
 from ropewalk.errors import Damaged, OutcomeUnknown
-from ropewalk.http.companions import Caller
+from ropewalk.http.companions import CallOptions
 from ropewalk.runtime.node import open_node
 from ropewalk.runtime.repartition import renumber, split
 from ropewalk.runtime.service import Service
@@ -23,7 +23,7 @@ async def move_money(service: Service, folder: Path, *, begin: int) -> None:
     async with open_node(service, SqliteEngine(folder)) as node:
         for number in range(begin, begin + 8):
             source, target = NAMES[number % 4], NAMES[(number + 1) % 4]
-            moved = await transact(node, Move(f"m{number}", source, target, 1), caller=Caller(deadline_s=5))
+            moved = await transact(node, Move(f"m{number}", source, target, 1), caller=CallOptions(deadline_s=5))
             assert (moved.decision, moved.has_ended) == (Decision.COMMITTED, True)
         await until(
             lambda: (
@@ -83,6 +83,6 @@ def test_a_coordinator_that_is_copied_as_it_was_is_not_heard(tmp_path: Path, mon
         monkeypatch.setenv("ROPEWALK_ACCEPT_LOSS", "1")
         async with open_node(bank(4, coordinators=2), SqliteEngine(tmp_path / "b")) as node:
             with pytest.raises(OutcomeUnknown):
-                await transact(node, Move("m9", "bob", "eve", 1), caller=Caller(deadline_s=0.5))
+                await transact(node, Move("m9", "bob", "eve", 1), caller=CallOptions(deadline_s=0.5))
 
     asyncio.run(main())

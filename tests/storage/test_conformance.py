@@ -10,7 +10,7 @@ from random import Random
 import msgspec
 import pytest
 
-from ropewalk.cli.proving.prove_workloads import WORKLOADS
+from ropewalk.cli.proving.prove_workloads import SIMULATIONS
 from ropewalk.core.chain import Position
 from ropewalk.core.codec import encode_value
 from ropewalk.core.machine import Batch, Machine, Received, Request
@@ -93,9 +93,9 @@ def test_a_keyed_machine() -> None:
     asyncio.run(check_machine(counter, batches))
 
 
-@pytest.mark.parametrize("name", WORKLOADS)
+@pytest.mark.parametrize("name", [name for name, each in SIMULATIONS.items() if each.single])
 def test_the_machines_of_every_workload(name: str) -> None:
-    workload = WORKLOADS[name](0)
+    workload = SIMULATIONS[name].single(0)
     random = Random(5)
     shelf = MemorySegmentStore()
     batches = [workload.opening(), *([workload.request(random) for _ in range(4)] for _ in range(30))]

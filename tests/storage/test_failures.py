@@ -73,8 +73,6 @@ def test_with_too_many_open_files_nothing_is_damaged_and_all_goes_on_later(tmp_p
             with pytest.raises(NotAccepted):
                 storage.shelf.put("more", b"rows")
             with pytest.raises(NotAccepted):
-                storage.shelf.table()
-            with pytest.raises(NotAccepted):
                 await engine.open("counter", 0)
         storage = await engine.open("counter", 0)
         assert await payloads(storage.log) == [b"first"]

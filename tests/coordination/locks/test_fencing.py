@@ -5,7 +5,7 @@ import asyncio
 from ropewalk import open_engine, open_node
 from ropewalk.coordination.locks.handlers import acquire
 from ropewalk.coordination.locks.messages import Held
-from ropewalk.coordination.locks.requests import Claiming, Terms
+from ropewalk.coordination.locks.requests import CallOptions, Claiming
 from ropewalk.coordination.locks.service import coordination
 from ropewalk.runtime.node import Node
 
@@ -51,7 +51,7 @@ class Clock:
 
 async def token_of(node: Node, session: str) -> int:
     """Get the lock, as a client in some other process does."""
-    answer = await acquire(node, Claiming("reports/daily", session, ttl_ms=TTL_MS), Terms())
+    answer = await acquire(node, Claiming("reports/daily", session, ttl_ms=TTL_MS), CallOptions())
     assert isinstance(answer, Held)
     return answer.token
 

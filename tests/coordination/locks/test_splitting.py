@@ -4,7 +4,7 @@ import asyncio
 
 from ropewalk.coordination.locks.handlers import acquire
 from ropewalk.coordination.locks.messages import Claims, GetClaims, Held
-from ropewalk.coordination.locks.requests import Claiming, Terms
+from ropewalk.coordination.locks.requests import CallOptions, Claiming
 from ropewalk.coordination.locks.routes import GET_CLAIMS
 from ropewalk.coordination.locks.service import coordination_of
 from ropewalk.runtime.node import Node, open_node
@@ -15,7 +15,7 @@ NAMES = [f"space-{number}/lock" for number in range(12)]
 
 
 async def tokens(node: Node, session: str) -> list[int]:
-    answers = [await acquire(node, Claiming(name, session, ttl_ms=60_000), Terms()) for name in NAMES]
+    answers = [await acquire(node, Claiming(name, session, ttl_ms=60_000), CallOptions()) for name in NAMES]
     return [answer.token for answer in answers if isinstance(answer, Held)]
 
 
@@ -33,7 +33,7 @@ def test_what_is_held_stays_held_and_later_tokens_are_larger() -> None:
             after = await tokens(node, "ben")
             assert len(after) == len(NAMES)
             assert min(after) > max(before)
-            claims: Claims = await GET_CLAIMS.give(node, GetClaims(NAMES[0]), Terms())
+            claims: Claims = await GET_CLAIMS.give(node, GetClaims(NAMES[0]), CallOptions())
             assert [each.session for each in claims.held] == ["ben"]
 
     asyncio.run(main())

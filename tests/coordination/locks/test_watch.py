@@ -13,7 +13,7 @@ from ropewalk import open_engine, open_node
 from ropewalk.coordination.locks import handlers, watches
 from ropewalk.coordination.locks.client import Coordination, connected
 from ropewalk.coordination.locks.messages import Kind
-from ropewalk.coordination.locks.requests import Change, Changes, Following, Terms
+from ropewalk.coordination.locks.requests import CallOptions, Change, Changes, Following
 from ropewalk.coordination.locks.service import coordination_of
 from ropewalk.core.event_feed import Feed
 from ropewalk.errors import NotAccepted
@@ -251,7 +251,7 @@ def test_who_watches_is_not_woken_by_what_happens_to_others(monkeypatch: pytest.
                 assert [each[:3] for each in await waiting] == [("set", "app/limit", "1")]
             following = Following("app/", after=node.replicas[0].partition.feed.last, wait_s=20)
             async with asyncio.TaskGroup() as tasks:
-                nothing = tasks.create_task(handlers.changes(node, following, Terms()))
+                nothing = tasks.create_task(handlers.changes(node, following, CallOptions()))
                 for _ in range(50):
                     await coordination.counters.add("app/hits")
             assert nothing.result() == Changes([], 101), "who waited in vain is not behind what is kept"

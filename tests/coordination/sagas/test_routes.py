@@ -9,7 +9,7 @@ import pytest
 
 from ropewalk.coordination.sagas import service
 from ropewalk.coordination.sagas.client import wait_saga
-from ropewalk.coordination.sagas.routes import LIST, RETRY, SHOW, START, Choice, Doing, NewSaga, SagaId
+from ropewalk.coordination.sagas.routes import LIST, RETRY, SHOW, START, ById, Choice, Doing, NewSaga
 from ropewalk.coordination.sagas.state import State
 from ropewalk.coordination.sagas.versions import Rules
 from ropewalk.http.application import document_of
@@ -166,7 +166,7 @@ def test_a_program_asks_the_same_of_a_node_and_of_a_url(is_asked_over_http: bool
             started = await client.ask(START, NewSaga("t1", "trip", TRIP["input"]))
             assert (started.id, started.saga) == ("t1", "trip")
             await wait_saga(node, "t1")
-            assert (await client.ask(SHOW, SagaId("t1"))).summary.state is State.COMPENSATED
+            assert (await client.ask(SHOW, ById("t1"))).summary.state is State.COMPENSATED
             assert [each.id for each in (await client.ask(LIST, Choice(State.COMPENSATED))).items] == ["t1"]
             with pytest.raises(Problem, match="Only a stuck saga can be retried") as refused:
                 await client.ask(RETRY, Doing("t1", "ada"))

@@ -12,7 +12,7 @@ from ropewalk.coordination.transactions.messages import Part
 from ropewalk.coordination.transactions.service import with_transactions
 from ropewalk.core.keyed import Applied
 from ropewalk.errors import Rejected
-from ropewalk.http.companions import Caller
+from ropewalk.http.companions import CallOptions
 from ropewalk.runtime.node import Node
 from ropewalk.testing.workloads.transactions import Abort, Account, Commit, Deposit, Hold, Move, apply, parts
 from tests.waiting import until
@@ -130,7 +130,7 @@ def test_a_part_that_raises_when_it_is_asked_is_a_no_also_when_it_is_mended_afte
 def test_a_part_that_raises_when_it_is_decided_stops_its_partition_until_it_is_mended(tmp_path: Path) -> None:
     async def body(node: Node) -> None:
         await node.call(Deposit("ada", 10))
-        await transact(node, Move("m1", "ada", "bob", 3), caller=Caller(deadline_s=1.0))
+        await transact(node, Move("m1", "ada", "bob", 3), caller=CallOptions(deadline_s=1.0))
         await until(lambda: node.replicas[0].stopped_because is not None, every_s=0)
         told = str(node.replicas[0].stopped_because)
         assert "Commit of transaction 'm1' raised KeyError: 'branch'" in told

@@ -17,7 +17,7 @@ from ropewalk.core.machine import Request
 from ropewalk.core.mailbox import Delivery
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
-from ropewalk.http.companions import Caller, call_companion
+from ropewalk.http.companions import CallOptions, call_companion
 from ropewalk.http.server import serving
 from ropewalk.runtime.node import Node, open_node
 from ropewalk.runtime.operations import DEADLINE
@@ -157,7 +157,7 @@ def test_who_repeats_a_request_that_was_answered_before_the_end_is_told_how_it_e
     async def main() -> None:
         async with open_node(bank(4), MemoryEngine()) as node:
             await node.call(Deposit(ADA, 10))
-            move, caller = Move("m1", ADA, BOB, 4), Caller(bytes(15) + b"k", deadline_s=5.0)
+            move, caller = Move("m1", ADA, BOB, 4), CallOptions(bytes(15) + b"k", deadline_s=5.0)
             first = await call_companion(node.companions["bank-transactions"], move, caller)
             assert isinstance(first, Progress)
             assert not first.has_ended
@@ -174,7 +174,7 @@ def test_a_deadline_that_passes_before_the_decision_leaves_the_outcome_unknown()
             stopped = node.replicas[node.service.partition_of(BOB)]
             await stopped.stop()
             with pytest.raises(OutcomeUnknown, match="m1 is not decided yet"):
-                await transact(node, Move("m1", ADA, BOB, 4), caller=Caller(deadline_s=0.2))
+                await transact(node, Move("m1", ADA, BOB, 4), caller=CallOptions(deadline_s=0.2))
             assert [each.waits_for for each in await transactions(node)] == [[BOB]]
             assert (await node.get(ADA)).value == Account(10, {"m1": -4}), "nobody waits for what is not decided"
 

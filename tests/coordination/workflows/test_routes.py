@@ -7,7 +7,7 @@ import msgspec
 
 from ropewalk import Flow, open_node, with_workflows
 from ropewalk.coordination.workflows.client import wait_workflow
-from ropewalk.coordination.workflows.routes import LIST, SHOW, Choice, RunId
+from ropewalk.coordination.workflows.routes import LIST, SHOW, ById, Choice
 from ropewalk.coordination.workflows.state import State
 from ropewalk.http.application import document_of
 from ropewalk.http.clients.client import connect
@@ -70,7 +70,7 @@ def test_a_run_is_started_answered_and_shown_and_refusals_say_why() -> None:
                 assert (response.status_code, problem(response)["type"]) == (status, f"urn:ropewalk:problem:{name}")
             for at in (node, url):
                 async with connect(at) as asked:
-                    assert (await asked.ask(SHOW, RunId("o1"))).summary.state is State.COMPLETED
+                    assert (await asked.ask(SHOW, ById("o1"))).summary.state is State.COMPLETED
                     assert [each.id for each in (await asked.ask(LIST, Choice(limit=5))).items] == ["o1"]
 
     asyncio.run(main())

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from ropewalk import Flow, this_step, with_workflows
-from ropewalk.coordination.workflows import runner
+from ropewalk.coordination.workflows import activation
 from ropewalk.coordination.workflows.client import (
     answer,
     cancel,
@@ -215,11 +215,11 @@ def test_each_world_keeps_to_its_journals(seed: int, monkeypatch: pytest.MonkeyP
 
 
 def test_steps_that_begin_before_the_journal_is_read_are_found_out(monkeypatch: pytest.MonkeyPatch) -> None:
-    take = runner._Run.take
+    take = activation._Run.take
 
-    def take_and_begin(self: runner._Run, entry: Entry) -> None:
+    def take_and_begin(self: activation._Run, entry: Entry) -> None:
         take(self, entry)
         self._go_on()
 
-    monkeypatch.setattr(runner._Run, "take", take_and_begin)
+    monkeypatch.setattr(activation._Run, "take", take_and_begin)
     assert any("is done again" in what for seed in range(20) for what in run(seed, monkeypatch).broken)

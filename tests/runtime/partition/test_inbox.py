@@ -19,7 +19,7 @@ from ropewalk.net.transport import Transport
 from ropewalk.runtime.node import Node, open_node
 from ropewalk.runtime.partition.calls import Bounds
 from ropewalk.runtime.partition.inbox import Inbox
-from ropewalk.runtime.partition.local import Leader, lead
+from ropewalk.runtime.partition.local import LocalPartition, lead
 from ropewalk.runtime.partition.writer import Identity
 from ropewalk.storage.engine import Engine
 from ropewalk.storage.memory import MemoryEngine, MemoryLog
@@ -53,7 +53,7 @@ class FullLog(MemoryLog):
 @asynccontextmanager
 async def leading(
     log: MemoryLog, transport: Transport | None = None, *, bounds: Bounds | None = None
-) -> AsyncIterator[Leader]:
+) -> AsyncIterator[LocalPartition]:
     """The first of two partitions alone. TARGET is in it, so what it sends there is for itself."""
     storage = (await MemoryEngine().open("town", 0))._replace(log=log)
     machine = town(2).machine(storage.shelf, PartitionId("town", 0, 2))
@@ -73,7 +73,7 @@ def letter(command: Bring) -> Envelope:
     return Envelope(encode_value(command))
 
 
-async def submit(leader: Leader, *commands: Fill | Pay) -> None:
+async def submit(leader: LocalPartition, *commands: Fill | Pay) -> None:
     for command in commands:
         await leader.submit([Request(NO_ID, encode_value(command))])
 
@@ -171,7 +171,7 @@ class Rough:
     """A transport that loses deliveries, loses answers, repeats, and brings an old delivery again."""
 
     def __init__(self) -> None:
-        self.leaders: dict[str, Leader] = {}
+        self.leaders: dict[str, LocalPartition] = {}
         self._fates = iter(self._endless())
         self._old: list[Delivery] = []
 
@@ -197,7 +197,7 @@ class Rough:
 def test_a_rough_way_changes_nothing_about_what_arrives() -> None:
     engine, rough, service = MemoryEngine(), Rough(), town(2)
 
-    async def leading(partition: int) -> AbstractAsyncContextManager[Leader]:
+    async def leading(partition: int) -> AbstractAsyncContextManager[LocalPartition]:
         storage = await engine.open("town", partition)
         machine = service.machine(storage.shelf, PartitionId("town", partition, 2))
         identity = Identity("town", partition, bytes(16), 2)
@@ -368,16 +368,16 @@ def test_a_leader_whose_successor_has_sent_more_is_deposed_and_nothing_is_damage
 
     engine, service, receiver = MemoryEngine(), town(2), Taking()
 
-    async def leading() -> AbstractAsyncContextManager[Leader]:
+    async def leading() -> AbstractAsyncContextManager[LocalPartition]:
         storage = await engine.open("town", 0)
         machine = service.machine(storage.shelf, PartitionId("town", 0, 2))
         identity = Identity("town", 0, bytes(16), 2)
         return lead(machine, storage, identity, now_ns=lambda: 1, transport=receiver)
 
-    async def pay(leader: Leader) -> None:
+    async def pay(leader: LocalPartition) -> None:
         await leader.submit([Request(bytes(16), encode_value(Pay(SOURCE, TARGET, 1)))])
 
-    async def stopped(leader: Leader) -> None:
+    async def stopped(leader: LocalPartition) -> None:
         await until(lambda: leader.stopped_because is not None, every_s=0)
 
     async def main() -> None:

@@ -18,7 +18,7 @@ from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import Damaged, NotAccepted, OutcomeUnknown, Rejected, RopewalkError
 from ropewalk.runtime.handles import Answers
 from ropewalk.runtime.partition.calls import Bounds
-from ropewalk.runtime.partition.local import Leader, lead
+from ropewalk.runtime.partition.local import LocalPartition, lead
 from ropewalk.runtime.partition.writer import Draft, Identity, Writer
 from ropewalk.storage.engine import Storage
 from ropewalk.storage.log import LogRecord, Overtaken
@@ -38,7 +38,7 @@ def totals(answers: Answers) -> list[object]:
     return [reply and msgspec.msgpack.decode(reply) for reply in answers.replies]
 
 
-async def value(leader: Leader, key: str, **level: object) -> object:
+async def value(leader: LocalPartition, key: str, **level: object) -> object:
     return msgspec.msgpack.decode((await leader.read(encode_value(key), **level)).answer)  # type: ignore[arg-type]
 
 
@@ -143,7 +143,7 @@ def run(storage_of: object, body: object, **options: object) -> None:
 
 
 def test_a_reply_carries_the_position_at_which_it_took_effect() -> None:
-    async def body(leader: Leader, _: Storage) -> None:
+    async def body(leader: LocalPartition, _: Storage) -> None:
         first = await leader.submit([request(Add("a", 2)), request(Add("a", 3))])
         second = await leader.submit([request(Add("a", 1))])
         assert totals(first) == [2, 5]
@@ -254,7 +254,7 @@ def test_records_are_short_again_when_the_log_is_fast_again() -> None:
 
 
 def test_an_append_whose_answer_is_lost_takes_effect_once() -> None:
-    async def body(leader: Leader, _: Storage) -> None:
+    async def body(leader: LocalPartition, _: Storage) -> None:
         assert totals(await leader.submit([request(Add("a", 1))])) == [1]
         assert await value(leader, "a") == 1
 
@@ -271,7 +271,7 @@ def test_a_leader_of_before_that_writes_once_more_costs_callers_nothing() -> Non
                 raise Overtaken("another process writes")
             return await super().append(payload)
 
-    async def body(leader: Leader, _: Storage) -> None:
+    async def body(leader: LocalPartition, _: Storage) -> None:
         log.passed = 1
         assert totals(await leader.submit([request(Add("a", 1))])) == [1]
         assert await value(leader, "a") == 1
@@ -323,7 +323,7 @@ def test_no_reader_waits_for_a_leader_that_has_ended(error: RopewalkError) -> No
 def test_a_full_disk_refuses_and_goes_on_when_there_is_room() -> None:
     log = FullLog()
 
-    async def body(leader: Leader, _: Storage) -> None:
+    async def body(leader: LocalPartition, _: Storage) -> None:
         log.is_full = True
         with pytest.raises(NotAccepted, match="the disk is full"):
             await leader.submit([request(Add("a", 1))])
@@ -446,7 +446,7 @@ def test_a_machine_that_can_not_be_saved_stops_its_partition_and_nothing_else(
 
 
 def test_what_can_not_be_read_or_does_not_fit_is_rejected() -> None:
-    async def body(leader: Leader, _: Storage) -> None:
+    async def body(leader: LocalPartition, _: Storage) -> None:
         with pytest.raises(Rejected, match="can't read"):
             await leader.submit([msgspec.structs.replace(request(Add("a", 1)), command=b"\xc1")])
         with pytest.raises(Rejected, match="several calls"):
@@ -456,7 +456,7 @@ def test_what_can_not_be_read_or_does_not_fit_is_rejected() -> None:
 
 
 def test_a_timer_fires_though_nobody_asks_anything() -> None:
-    async def body(leader: Leader, _: Storage) -> None:
+    async def body(leader: LocalPartition, _: Storage) -> None:
         await leader.submit([request(AddAt("a", 7, time.time_ns() + 20_000_000))])
         async with asyncio.timeout(60):
             wait = Wait()
@@ -489,7 +489,7 @@ def test_a_timer_that_a_full_disk_refuses_is_tried_again_with_pauses_and_fires_w
 
 
 def test_reads_see_what_their_level_says() -> None:
-    async def body(leader: Leader, _: Storage) -> None:
+    async def body(leader: LocalPartition, _: Storage) -> None:
         answers = await leader.submit([request(Add("a", 1))])
         token = leader.token(answers.position)
         assert await value(leader, "a") == 1
@@ -508,7 +508,7 @@ def test_a_read_that_meets_damage_stops_the_partition(monkeypatch: pytest.Monkey
     def damaged(_: bytes) -> bytes:
         raise Damaged("rows.blob is damaged")
 
-    async def body(leader: Leader, _: Storage) -> None:
+    async def body(leader: LocalPartition, _: Storage) -> None:
         monkeypatch.setattr(leader.partition.machine, "read", damaged)
         with pytest.raises(Damaged):
             await value(leader, "a")

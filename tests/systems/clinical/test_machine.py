@@ -21,7 +21,7 @@ from ropewalk.systems.clinical.messages import (
     Found,
     Look,
     LookBack,
-    NoteRefused,
+    Note,
     Preserve,
     Refusal,
     Restricted,
@@ -44,7 +44,7 @@ COMMANDS: list[Command] = [
     LookBack(WHO, "Patient/1", 10),
     Write(WHO, (change_of(consent(denies="Practitioner/17"), "1"),)),
     Look(WHO, ("Patient/1", "Observation/1")),
-    NoteRefused(WHO, 400, ("Patient/1",)),
+    Note(WHO, 400, ("Patient/1",)),
 ]
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from ropewalk.app.database.messages import Results
 from ropewalk.app.state_machine.execution.evaluation import AppEvaluation
-from ropewalk.cli.proving.prove_workloads import WORKLOADS
+from ropewalk.cli.proving.prove_workloads import SIMULATIONS
 from ropewalk.core.mailbox import Evaluated
 from ropewalk.core.proposal import Proposal
 from ropewalk.runtime.handles import Answers
@@ -26,7 +26,7 @@ NOTHING = "nothing was found"
 
 
 def run_bank(seed):
-    return run_single_partition(WORKLOADS["bank"](seed), seed)
+    return run_single_partition(SIMULATIONS["bank"].single(seed), seed)
 
 
 def run_counters(seed):

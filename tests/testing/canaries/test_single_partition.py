@@ -8,7 +8,7 @@ import msgspec
 import numpy as np
 import pytest
 
-from ropewalk.cli.proving.prove_workloads import WORKLOADS
+from ropewalk.cli.proving.prove_workloads import SIMULATIONS
 from ropewalk.core import partition
 from ropewalk.core.chain import Head, Link, Position
 from ropewalk.core.codec import HEADER_BYTES, Stored, checksum
@@ -38,7 +38,7 @@ SEEDS = 60
 def claim_found(name: str = "bank", *, first: int = 0, seeds: int = SEEDS) -> str:
     """The first broken promise in so many simulations."""
     for seed in known_first(range(first, first + seeds)):
-        verdict = run_single_partition(WORKLOADS[name](seed), seed)
+        verdict = run_single_partition(SIMULATIONS[name].single(seed), seed)
         if isinstance(verdict, Violation):
             return verdict.claim
     return "nothing was found"

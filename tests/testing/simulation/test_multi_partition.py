@@ -4,7 +4,7 @@ from functools import cache
 
 import pytest
 
-from ropewalk.cli.proving.prove_workloads import PARTITIONED_WORKLOADS, WORKLOADS, run_seed
+from ropewalk.cli.proving.prove_workloads import SIMULATIONS, run_seed
 from ropewalk.testing.simulation.multi_partition import run_simulation
 from ropewalk.testing.simulation.single_partition import run_single_partition
 from ropewalk.testing.verdict import Passed, Violation
@@ -18,7 +18,7 @@ FAULTS = [
 
 @cache
 def simulation(seed: int, name: str = "branches") -> Passed:
-    verdict = run_simulation(PARTITIONED_WORKLOADS[name](seed), seed)
+    verdict = run_simulation(SIMULATIONS[name].partitioned(seed), seed)
     if isinstance(verdict, Violation):
         shown = "\n".join(verdict.trace)
         pytest.fail(f"{shown}\n{verdict.claim}\nrepeat it with: ropewalk prove {name} --seed {seed}")
@@ -35,11 +35,11 @@ def test_every_promise_holds_over_all_partitions(name: str, first: int) -> None:
 
 @pytest.mark.parametrize("name", SEEDS)
 def test_a_seed_gives_the_same_simulation_every_time(name: str) -> None:
-    assert simulation(7, name) == run_simulation(PARTITIONED_WORKLOADS[name](7), 7)
+    assert simulation(7, name) == run_simulation(SIMULATIONS[name].partitioned(7), 7)
 
 
 def test_a_name_that_has_both_is_proved_with_one_partition_and_with_several() -> None:
-    assert run_seed("coordination", 4) == run_single_partition(WORKLOADS["coordination"](4), 4)
+    assert run_seed("coordination", 4) == run_single_partition(SIMULATIONS["coordination"].single(4), 4)
     assert run_seed("coordination", 5) == simulation(5, "coordination")
     assert run_seed("branches", 4) == simulation(4)
 
