@@ -176,9 +176,6 @@ Its third argument has the other services' partitions that already run here. It 
 QUERY_RUNNER: Final = ExtensionKey[Callable[[Any, Any], Any] | None]("ropewalk.query_runner", default=None)
 """A factory of `LocalPartition.run_query`. It gets the replica, and a function that returns a partition by number."""
 
-QUERIES_WAIT: Final = ExtensionKey[bool]("ropewalk.queries_wait", default=False)
-"""True if even a single partition needs the `QUERY_RUNNER`, because a query may have to wait for a record."""
-
 NEW_COMPANIONS: Final = ExtensionKey[Callable[[Any], Sequence[str]]]("ropewalk.new_companions", default=lambda _: ())
 """A function that tells from a service's recovered partitions which of its companions have never run.
 

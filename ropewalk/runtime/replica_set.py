@@ -28,7 +28,6 @@ from ropewalk.net.rpc import RpcTransport
 from ropewalk.runtime.extensions import (
     MAY_BEGIN_EMPTY,
     NEW_COMPANIONS,
-    QUERIES_WAIT,
     QUERY_RUNNER,
     REMOTE_PARTITION,
     START_CHECK,
@@ -424,11 +423,8 @@ class ReplicaSet:
             placed.local = None if to_leader else partition
 
     def _span_queries(self, service: Service, partition: LocalPartition) -> None:
-        """Let a replica's queries read other partitions, unless there can't be any."""
-        # A follower may apply a whole split while a query waits for it to catch up.
-        may_span = self.views[service.name].logs > 1 or self._switchboard is not None
-        needs_runner = may_span or QUERIES_WAIT.of(service)
-        if needs_runner and partition.run_query is None and (runner := QUERY_RUNNER.of(service)) is not None:
+        """Let a replica's queries read other partitions, wait for a record, and give way."""
+        if partition.run_query is None and (runner := QUERY_RUNNER.of(service)) is not None:
             partition.run_query = runner(partition, lambda number: self._handle(log_name(service.name, number)))
 
     async def _open_storage(self, service: Service, identity: Identity) -> tuple[Machine, Storage]:

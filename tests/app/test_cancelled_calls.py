@@ -1,4 +1,4 @@
-"""Without an edition, `app.cancel(key=…)` keeps a failed call that had no delay, and a key's text is not stored."""
+"""The failed calls that had no delay: a cancellation deletes them, but one of release 0.9.0 may only mark them."""
 
 import asyncio
 from contextlib import suppress
@@ -8,6 +8,8 @@ import msgspec
 import pytest
 
 from ropewalk import App, Refuse
+from ropewalk.app.database.transactions import queue, retry_permits
+from ropewalk.app.database.transactions.transaction import CURRENT
 from ropewalk.app.state_machine.failed_calls import enqueued_in, tombstone_for
 from ropewalk.core.mailbox import Discard, Retry
 from ropewalk.http.builtin_routes.dead_letter_routes import listed_aside
@@ -16,6 +18,22 @@ from tests.console.consoles import consoled
 from tests.console.test_failed_work import act, button
 from tests.coordination.jobs.test_operating import command
 from tests.waiting import until
+
+
+def marking():
+    """Return an app whose command `mark` writes the record of `app.cancel(key=…)` in 0.9.0 without an edition."""
+    b = billing()
+
+    @b.app.command
+    def mark(key: str, renews: int = 0) -> None:
+        transaction, marker = CURRENT.get(), queue.marker_of("renew", key)
+        group = retry_permits._read_group(transaction, marker, is_undelayed=True)
+        queue._broadcast(transaction, queue.Revocation(group.name, b"", queue.Scope.GROUP, group.last_serial))
+        if renews:
+            b.renew.using(key=key).enqueue(renews)
+
+    b.mark = mark
+    return b
 
 
 def fail(b, test, number, key="ada", *, after_s=0):
@@ -31,14 +49,8 @@ def marks(test):
 
 
 @pytest.mark.parametrize("partitions", [1, 3])
-def test_only_the_undelayed_calls_that_had_failed_are_kept_and_marked(partitions):
-    b = billing()
-
-    @b.app.command
-    def cancel_and_renew() -> None:
-        b.app.cancel(key="ada")
-        b.renew.using(key="ada").enqueue(4)
-
+def test_a_record_of_release_0_9_marks_only_the_undelayed_calls_that_had_failed(partitions):
+    b = marking()
     with b.app.test(now=START, partitions=partitions) as test:
         fail(b, test, 1)
         fail(b, test, 2, after_s=5)
@@ -47,26 +59,30 @@ def test_only_the_undelayed_calls_that_had_failed_are_kept_and_marked(partitions
         run_due(test)
         b.broken.add(4)
         with suppress(Refuse):
-            cancel_and_renew.call_sync()
+            b.mark.call_sync("ada", 4)
         run_due(test)
         test.split(partitions=partitions + 2)
         test.restart()
-        assert marks(test) == {1: True, 3: True, 4: False}
+        assert marks(test) == {1: True, 2: False, 3: True, 4: False}
         b.broken.clear()
-        for kind, number in (Retry, 1), (Discard, 3), (Retry, 4):
+        for kind, number in (Retry, 1), (Discard, 2), (Discard, 3), (Retry, 4):
             order(test, kind, number)
             test.advance()
         assert (b.billed.call_sync(), letters(test), markers_and_permits(test)) == ({1: 1, 4: 1}, {}, [])
 
 
-@pytest.mark.parametrize("way", ["function", "id", "replace", "edition"])
-def test_any_other_cancellation_deletes_it_even_after_the_mark(way):
-    b = billing(edition=2027 if way == "edition" else None)
+@pytest.mark.parametrize("way", ["function", "id", "replace", "app"])
+@pytest.mark.parametrize("is_marked", [False, True])
+def test_any_cancellation_deletes_it_even_after_the_mark(way, is_marked):
+    b = marking()
     with b.app.test(now=START) as test:
         fail(b, test, 1)
         row_key = enqueued_in(test._partitions[0].aside.get(1).message.command).failed.row_key
-        b.cancel_all.call_sync("ada")
+        if is_marked:
+            b.mark.call_sync("ada")
         match way:
+            case "app":
+                b.cancel_all.call_sync("ada")
             case "function":
                 b.cancel.call_sync("ada")
             case "id":
@@ -77,16 +93,17 @@ def test_any_other_cancellation_deletes_it_even_after_the_mark(way):
 
 
 def test_a_bulk_retry_skips_a_marked_call_and_a_retry_by_number_runs_it():
-    b = billing()
+    b = marking()
     b.broken.update([1, 2, 3])
 
     async def main():
         async with consoled(b.app.service()) as console:
             node, url = console.nodes["billing"], ("--url", console.url)
             for number in 1, 2, 3:
-                await console.http.post("/commands/plan", json={"number": number, "key": f"k{number}", "after_s": 0})
+                timer = {"number": number, "key": f"k{number}", "replace": False, "after_s": 0}
+                await console.http.post("/commands/plan", json=timer)
                 await until(lambda count=number: len([*listed_aside(node)]) == count)
-            await console.http.post("/commands/cancel_all", json={"key": "k1"})
+            await console.http.post("/commands/mark", json={"key": "k1"})
             await until(lambda: any(each.is_cancelled for each in listed_aside(node)))
             assert (await command("dead-letters", "list", *url)).count("(cancelled)") == 1
             b.broken.clear()
@@ -122,12 +139,10 @@ def test_a_tombstone_for_a_call_of_release_0_7_has_only_the_fields_of_that_relea
     assert (key, len(failed)) == ("key-3", 5)
 
 
-@pytest.mark.parametrize(
-    ("edition", "replace", "text"), [(None, None, ""), (None, False, "ada"), (2027, None, "ada")]
-)
+@pytest.mark.parametrize("replace", [None, False])
 @pytest.mark.parametrize("is_own", [True, False])
-def test_a_key_is_stored_as_text_only_with_replace_or_an_edition(edition, replace, text, is_own):
-    b, shop = billing(edition=edition), App("shop")
+def test_a_key_is_stored_as_text(replace, is_own):
+    b, shop = billing(), App("shop")
     b.broken.add(1)
 
     @(b.app if is_own else shop).command
@@ -137,4 +152,4 @@ def test_a_key_is_stored_as_text_only_with_replace_or_an_edition(edition, replac
     with b.app.test(together=[shop]) as test:
         with suppress(Refuse):
             begin.call_sync()
-        assert enqueued_in(test._partitions[0].aside.get(1).message.command).key == text
+        assert enqueued_in(test._partitions[0].aside.get(1).message.command).key == "ada"

@@ -44,7 +44,8 @@ def billing(*, partition_by=None, history=None, **options):
         (invoices.get(number) or invoices.add(Invoice(number))).count += 1
 
     @app.command(partition_by=partition_by)
-    def plan(number: int, key: str | None, replace: bool | None = None, after_s: int = DAY_S) -> str:
+    def plan(number: int, key: str | None, replace: bool | None = False, after_s: int = DAY_S) -> str:
+        replace = None if key is None else replace
         return renew.using(after=timedelta(seconds=after_s), key=key, replace=replace).enqueue(number)
 
     @app.command
@@ -213,7 +214,7 @@ def test_a_node_records_cancelled_dead_letters_after_a_restart_or_an_offline_spl
         b.broken.update(range(8))
         async with app.open(f"sqlite:{folder}") as node:
             for number in range(8):
-                await b.plan.call(number, f"key-{number}", None, 0)
+                await b.plan.call(number, f"key-{number}", False, 0)
             await until(lambda: len([*listed_aside(node)]) == 8)
 
     async def mend():
@@ -295,8 +296,8 @@ def test_another_app_replaces_and_cancels_a_timer():
         assert (b.billed.call_sync(), letters(test)) == ({1: 1}, {})
 
 
-def test_a_linked_call_replaces_a_timer_and_need_not_say_so_in_an_edition():
-    b = billing(edition=2027)
+def test_a_linked_call_replaces_a_timer_and_need_not_say_so():
+    b = billing()
     with b.app.test(now=START) as test:
         test.deliver_json(b'{"name":"renew","arguments":{"number":1},"key":"ada","at":"2027-01-02T00:00:00Z"}')
         with sqlalchemy.create_engine("sqlite://", poolclass=sqlalchemy.NullPool).begin() as connection:
@@ -307,8 +308,8 @@ def test_a_linked_call_replaces_a_timer_and_need_not_say_so_in_an_edition():
         assert b.billed.call_sync() == {2: 1}
 
 
-def test_only_a_timer_with_a_key_needs_replace_in_an_edition():
-    b = billing(edition=2027)
+def test_only_a_timer_with_a_key_needs_replace():
+    b = billing()
 
     @b.app.command
     def renew_now() -> None:
@@ -318,7 +319,7 @@ def test_only_a_timer_with_a_key_needs_replace_in_an_edition():
         with pytest.raises(
             AppUsageError, match=r"test_cancelled_timers.py, line \d+: .* `replace=True` .* `replace=False`"
         ):
-            b.plan.call_sync(0, "ada")
+            b.plan.call_sync(0, "ada", None)
         assert b.plan.call_sync(1, "ada", False) == b.plan.call_sync(2, "ada", False)
         b.plan.call_sync(3, None)
         renew_now.call_sync()

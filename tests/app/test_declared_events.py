@@ -44,7 +44,7 @@ EVENTS = [
 
 
 def shop(events):
-    app = App("shop", edition=2027)
+    app = App("shop")
     app.event("placed", Placed)
     app.event("paid", Paid)
     app.event("rated", int | None)

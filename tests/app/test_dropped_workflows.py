@@ -17,7 +17,7 @@ from tests.runtime.test_replicas import passed
 
 
 def shop(charges, *, has_order=True, has_other=True, is_declared=True):
-    app = App("shop", edition=2027, dropped=["order"] if is_declared and not has_order else [])
+    app = App("shop", dropped=["order"] if is_declared and not has_order else [])
 
     def charge(id: str) -> None:
         charges.append(id)

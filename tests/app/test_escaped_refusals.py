@@ -1,12 +1,9 @@
 """Refusals that escape from the calls of a job or a workflow's step."""
 
-import asyncio
-
 import pytest
 
 from ropewalk import App, Flow, Refuse
 from ropewalk.app import AppUsageError
-from ropewalk.app.database.rows.ignored import warn_once
 from ropewalk.errors import Failed, Rejected
 from tests.app.test_jobs import served
 
@@ -64,17 +61,17 @@ def test_a_job_that_calls_a_command_that_the_server_lacks_becomes_a_dead_letter(
 
 
 @pytest.mark.parametrize(
-    ("how", "text", "warnings"),
-    [("own", "^own$", 0), ("invalid", "^invalid_argument", 1), ("nested", "^Declined", 1)],
+    ("how", "error", "text"),
+    [
+        ("own", Refuse, "^own$"),
+        ("invalid", Failed, "was refused: invalid_argument"),
+        ("nested", Failed, "was refused: rejected"),
+    ],
 )
-def test_a_refusal_reaches_the_caller_and_is_logged_once_unless_it_is_the_jobs_own(how, text, warnings, caplog):
+def test_only_a_jobs_own_refusal_reaches_its_caller(how, error, text, caplog):
     app, _, refund = refunds()
-    warn_once.cache_clear()
-    with app.test():
-        for _ in range(2):
-            with pytest.raises(Rejected, match=text):
-                refund.call_sync(how)
-    assert caplog.text.count("without a retry") == warnings
+    with app.test(), pytest.raises(error, match=text):
+        refund.call_sync(how)
     assert "secret" not in caplog.text
 
 
@@ -88,23 +85,10 @@ def test_a_step_whose_call_is_rejected_is_undone():
     async def repay() -> None:
         effects.append("repaid")
 
-    @app.workflow
+    @app.workflow(on_failure="compensate")
     async def buy(flow: Flow) -> None:
         await flow.do(charge, undo=repay, tries=1)
 
     with app.open("memory:"), pytest.raises(Rejected, match="used its tries"):
         buy.call_sync()
     assert effects == ["charged", "repaid"]
-
-
-@pytest.mark.parametrize(("how", "kinds"), [("own", []), ("invalid", ["refused_jobs"])])
-def test_a_job_that_a_call_has_ended_needs_attention(how, kinds):
-    app, _, refund = refunds()
-
-    async def main():
-        async with app.open("memory:") as node:
-            with pytest.raises(Refuse):
-                await refund.call(how)
-            return [each.kind for each in node.cluster.attention.entries()]
-
-    assert asyncio.run(main()) == kinds

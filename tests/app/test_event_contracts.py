@@ -116,7 +116,7 @@ async def test_a_rename_with_both_names_listed_is_exact_or_else_a_notice(
 
 
 async def test_a_strict_handler_s_field_that_a_declared_dict_never_had_is_a_notice_and_a_dead_letter(tmp_path):
-    source = App("orders", edition=2027)
+    source = App("orders")
     placed = source.event("placed", TypedDict("Placed", {"euros": int, "gratuity": int}))
 
     @source.command
@@ -145,12 +145,12 @@ async def test_a_migration_of_a_source_on_the_same_nodes_gives_a_strict_handler_
 
 
 def handle_strictly(view, data):
-    billing = App("billing", edition=2027)
+    billing = App("billing")
 
     @billing.subscribe("orders", "placed", strict=True)
     def charge(id: str, order: view) -> None: ...
 
-    with billing.test(together=[App("orders", edition=2027)]) as test:
+    with billing.test(together=[App("orders")]) as test:
         test.receive("orders", "placed", "a", data)
 
 

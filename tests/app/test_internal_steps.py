@@ -37,7 +37,7 @@ class Account:
 
 def billing(*, has_undo=True, offset=0, internal=True, gives_up=False, continues=False, waits=False, **options):
     """Return an app. Code with another `offset` gives its step other arguments, which select another partition."""
-    app = App("billing", edition=2027)
+    app = App("billing")
     accounts = app.table(Account)
 
     @app.command(internal=internal)

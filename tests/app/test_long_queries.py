@@ -1,4 +1,4 @@
-"""In the edition, a long query gives way to commands, and still sees one moment.
+"""A long query gives way to commands, and still sees one moment.
 
 In virtual time a query's length is counted in rows, so these tests don't depend on the machine's speed.
 """
@@ -37,8 +37,8 @@ class Account:
     until: datetime | None = None
 
 
-def bank(edition=2027, **options):
-    app = App("bank", edition=edition, **options)
+def bank(**options):
+    app = App("bank", **options)
     accounts = app.table(Account, expires="until")
     by_balance = accounts.index("balance")
     seen = SimpleNamespace(moves=0, runs=0, is_held=False)
@@ -127,13 +127,12 @@ def test_commands_run_during_a_scan_which_sees_each_whole_or_not_at_all(layout):
     run_virtual(main())
 
 
-@pytest.mark.parametrize(("edition", "rows"), [(None, ROWS), (2027, 50)])
-def test_a_query_runs_once_if_it_is_short_or_the_app_has_no_edition(edition, rows):
+def test_a_short_query_runs_once():
     async def main():
-        async with opened(b, rows=rows), background_tasks(transfers(b, among=rows)):
-            assert await b.audit.call() == (0, 0, rows, False)
+        async with opened(b, rows=50), background_tasks(transfers(b, among=50)):
+            assert await b.audit.call() == (0, 0, 50, False)
 
-    b = bank(edition)
+    b = bank()
     run_virtual(main())
     assert b.seen.runs == 1
 
@@ -302,13 +301,12 @@ def test_two_queries_can_scan_in_the_same_cached_property():
     run_virtual(main())
 
 
-@pytest.mark.parametrize(("edition", "advice"), [(None, "edition=2027"), (2027, "only while it reads rows")])
-def test_the_warning_about_a_slow_query_says_how_it_could_give_way(edition, advice, caplog, monkeypatch):
+def test_the_warning_about_a_slow_query_says_how_it_could_give_way(caplog, monkeypatch):
     monkeypatch.setattr("ropewalk.app.state_machine.execution.evaluation.SLOW_COMMAND_S", 0)
-    b = bank(edition)
+    b = bank()
     with b.app.test():
         b.audit.call_sync()
-    assert advice in caplog.text
+    assert "only while it reads rows" in caplog.text
     assert all(way in caplog.text for way in ("values(", "totals=", "ropewalk sql"))
 
 

@@ -1,4 +1,4 @@
-"""An edition's default retries last for hours, and operators see them and can end a pause."""
+"""An app's default retries last for hours, and operators see them and can end a pause."""
 
 import asyncio
 import json
@@ -27,8 +27,8 @@ HOUR_S = 3_600
 FORMS = "step", "job", "command", "undo", "undo job", "child"
 
 
-def shop(form, *, edition=2027, overlap=None, steps=1, **options):
-    app, attempts = App("shop", edition=edition), []
+def shop(form, *, overlap=None, steps=1, **options):
+    app, attempts = App("shop"), []
 
     def send() -> None:
         attempts.append(s.now_s())
@@ -80,9 +80,9 @@ def test_work_without_tries_keeps_trying_for_about_eight_hours(form, options):
 
 
 @pytest.mark.parametrize("form", ["step", "job"])
-@pytest.mark.parametrize(("options", "tries"), [({"edition": None}, 10), ({"tries": 12, "overlap": "skip"}, 12)])
-def test_declared_tries_and_apps_without_the_edition_stay_as_they_are(form, options, tries):
-    assert len(attempts_in_a_day(shop(form, **options))) == tries
+@pytest.mark.parametrize("overlap", [None, "skip"])
+def test_declared_tries_stay_as_they_are(form, overlap):
+    assert len(attempts_in_a_day(shop(form, tries=12, overlap=overlap))) == 12
 
 
 @pytest.mark.parametrize("form", [*FORMS, "own job"])
@@ -129,15 +129,6 @@ def test_an_operator_ends_a_pause_and_the_used_tries_stay_counted(form):
         s.is_down = False
         end_pause()
         assert view(test, id_).summary.state is (State.COMPENSATED if "undo" in form else State.COMPLETED)
-        assert kinds_of_findings(test) == []
-
-
-@pytest.mark.parametrize("form", ["step", "job"])
-def test_retries_raise_no_new_warning_in_an_app_without_the_edition(form):
-    s = shop(form, edition=None, tries=50)
-    with s.app.test() as test:
-        s.order.start_sync()
-        test.advance(minutes=10)
         assert kinds_of_findings(test) == []
 
 

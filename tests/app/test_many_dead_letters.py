@@ -36,7 +36,7 @@ class Converted:
 
 
 def documents(*, is_broken=False, partitions=1):
-    app = App("documents", edition=2027, partitions=partitions)
+    app = App("documents", partitions=partitions)
     converted = app.table(Converted, key="name")
 
     @app.command

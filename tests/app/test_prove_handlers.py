@@ -28,7 +28,7 @@ class Order:
 
 
 def billing_app(*, has_bug=False, has_command=False):
-    app = App("billing", edition=2027)
+    app = App("billing")
     accounts = app.table(Account)
 
     @app.subscribe("orders", "placed", "cancelled", at="http://127.0.0.1:1")
@@ -74,7 +74,7 @@ def test_a_handler_gets_its_own_kinds_and_its_refusals_are_counted():
 
 
 def test_the_handler_of_a_kafka_topic_is_called_too():
-    app = App("meters", edition=2027)
+    app = App("meters")
 
     @app.subscribe(KafkaTopic("readings", "127.0.0.1:1"))
     def record(key: bytes | None, order: Order | None, *, offset: int, headers: dict[str, str], kind: str) -> None:

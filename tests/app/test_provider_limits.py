@@ -23,7 +23,7 @@ from tests.effects.machines import pause
 
 
 def test_tenants_in_several_partitions_share_the_limits_across_workers():
-    app, starts, running = App("assistant", edition=2027), [], []
+    app, starts, running = App("assistant"), [], []
 
     @app.job(per="tenant", total_at_once=2, total_rate="4/10s")
     async def complete(tenant: str) -> None:
@@ -68,7 +68,7 @@ def test_an_invalid_total_limit_is_refused(options, message):
 
 def limited(form, pauses, **options):
     """Return an app, the function to call, and the times of the attempts, which name these pauses in turn."""
-    app, attempts = App("assistant", edition=2027), []
+    app, attempts = App("assistant"), []
 
     async def complete() -> None:
         attempts.append(virtual_loop().time())
@@ -175,7 +175,7 @@ def test_any_header_gives_a_bounded_pause_or_the_usual_one(given, pause_s):
 
 @pytest.mark.parametrize("form", ["job", "step"])
 def test_a_group_of_exceptions_waits_for_its_longest_pause(form):
-    app, attempts = App("assistant", edition=2027), []
+    app, attempts = App("assistant"), []
 
     async def ask() -> None:
         attempts.append(virtual_loop().time())

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.anyio
 
 @asynccontextmanager
 async def subscribed(name, *kinds, at):
-    app, subjects = App("depot", edition=2027), []
+    app, subjects = App("depot"), []
 
     @app.subscribe(name, *kinds, at=str(at))
     def on_event(subject: str) -> None:

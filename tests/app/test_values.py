@@ -42,7 +42,7 @@ class Order:
 
 def shop(row_type=Order, app_options=None, **options):
     """Return an app whose `ask` and `do` run any function, as a query and as a command."""
-    app, work = App("shop", edition=2027, **app_options or {}), []
+    app, work = App("shop", **app_options or {}), []
     table = app.table(row_type, **options)
 
     @app.query

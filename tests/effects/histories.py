@@ -8,9 +8,8 @@ When all is quiet, each is paid once and shipped, or fully refunded, or visibly 
 runs, and some orders are placed once more, and must ship.
 
 Even seeds run the guide's code as it is. In odd ones steps have fewer tries, and some are jobs.
-With the edition, a call inside a step may also be refused after its effect, and a run that is listed as retrying
-counts as visibly stuck. Without the edition, the workflow declares `on_failure`. In three of seven seeds, runs
-continue as new.
+A call inside a step may also be refused after its effect, and a run that is listed as retrying counts as visibly
+stuck. In three of seven seeds, runs continue as new.
 """
 
 import asyncio
@@ -38,7 +37,6 @@ from tests.effects.provider import Provider
 GUIDE = Path(__file__).parents[2] / "docs/guides/charge-once.md"
 ENDS, CALLS = ("stops", "kills", "kills", "lost disks", "lost disks"), 12
 UNDER_WAY = State.RUNNING, State.COMPENSATING
-WITHOUT_EDITION = (", edition=2027", ""), ('reuse="new"', 'reuse="new", on_failure="stuck"')
 LARGE_VALUES = (
     ("    is_closed: bool = False\n", '    is_closed: bool = False\n    note: str = ""\n'),
     ("Order(id, cents)", "Order(id, cents, note=id.ljust(200_000))"),
@@ -63,17 +61,14 @@ def sources(edits):
 
 
 class OrderHistory:
-    def __init__(self, seed, edits=(), *, edition=True):
-        self.has_edition = edition
-        if not edition:
-            edits = [*edits, *WITHOUT_EDITION]
+    def __init__(self, seed, edits=()):
         self.seed, self.random, self.partitions = seed, Random(seed), (1, 1, 3)[seed % 3]
         if seed % 7 in (2, 5, 6):
             edits = [*edits, *continuation_edits(self.random)]
         if seed % 2:
             jobs = [each for each in ("charge", "refund", "ship", "recall") if self.random.random() < 0.5]
             edits = [*edits, (", undo=re", ", tries=2, undo=re")]
-            tries = None if edition and seed % 4 == 3 else 2
+            tries = None if seed % 4 == 3 else 2
             edits += [(f"async def {each}(", f"@app.job(tries={tries})\nasync def {each}(") for each in jobs]
         if seed % 5 == 4:
             edits = [*edits, *LARGE_VALUES]
@@ -117,7 +112,7 @@ class OrderHistory:
             if killed.is_set():
                 raise ConnectionError
             reply = await self.provider.post(path, key, **body)
-            if self.has_edition and self.random.random() < self.provider.fault_rate / 3:
+            if self.random.random() < self.provider.fault_rate / 3:
                 self.note("escaped refusals", f"{path} {key}")
                 await self.shop.load.call("an unknown order")
             return reply
@@ -189,8 +184,6 @@ class OrderHistory:
 
     async def retrying(self):
         """Return the runs that are listed as retrying, each with the job that is, or else None."""
-        if not self.has_edition:
-            return {}
         jobs = (await read(self.node, ListJobs(retrying=True, hidden=("workflow/",)), JobPage)).items
         listed = await runs.workflows(self.node, retrying=True)
         return {run_of_job(job.id): job.id for job in jobs} | {run.id: None for run in listed}

@@ -22,10 +22,9 @@ def finds(violation, edits=()):
     return any(violation in each for seed in seeds for each in OrderHistory(seed, edits).run())
 
 
-@pytest.mark.parametrize("flag", ["--edition", "--no-edition"])
-def test_each_order_is_paid_once_and_shipped_or_refunded_or_stuck(flag):
-    history = OrderHistory(1, edition=flag == "--edition")
-    assert history.run() == [], f"Repeat it with: python -m tests.effects --seed 1 {flag}"
+def test_each_order_is_paid_once_and_shipped_or_refunded_or_stuck():
+    history = OrderHistory(1)
+    assert history.run() == [], "Repeat it with: python -m tests.effects --seed 1"
     assert {"shipments", "refunds", "repeats", "reused keys", "kills", "lost disks"} <= history.totals.keys()
 
 

@@ -150,7 +150,7 @@ READ_SNAPSHOT_BYTES_MAX: Final = 32 * 1_048_576
 """Memory of one replica for the replaced rows that long queries, or those over partitions, may still read."""
 
 SHORT_QUERY_S: Final = 0.005
-"""In an edition, a query that reads rows for longer starts again on a snapshot, and gives way to other calls."""
+"""A query that reads rows for longer starts again on a snapshot, and gives way to other calls."""
 
 LONG_QUERIES_MAX: Final = 8
 """Queries of one partition that give way at once. Each has a thread, and its rows in memory. Further ones wait."""

@@ -1,4 +1,4 @@
-"""The pace of a query in an edition. Its transaction calls a pacer's `checkpoint` after every few rows.
+"""The pace of a query. Its transaction calls a pacer's `checkpoint` after every few rows.
 
     Probe     the first run, on the event loop and the applied state. It ends after `SHORT_QUERY_S`
     Slicer    the second run, on snapshots and in time slices

@@ -63,16 +63,16 @@ RETRY_AFTER_MAX_S: Final = 86_400
 """The longest pause that a failed attempt can name: one day, for which providers keep idempotency keys."""
 
 TRIES_DEFAULT: Final = 10
-"""Default `tries` of a job or a step without an edition, and of scheduled work that would hold up later runs."""
+"""Default `tries` of a `Service`'s jobs and steps, and of an app's scheduled work that would hold up later runs."""
 
 OUTAGE_S: Final = 8 * 3_600
-"""How long an edition's jobs and steps try by default: eight hours, within the day for which providers keep keys."""
+"""How long an app's jobs and steps try by default: eight hours, within the day for which providers keep keys."""
 
 OUTAGE_PAUSE_MAX_S: Final = 600
-"""The longest pause between attempts with an edition's default tries, including jitter: ten minutes."""
+"""The longest pause between attempts with an app's default tries, including jitter: ten minutes."""
 
 RETRYING_REPORTED_S: Final = 300
-"""How long an edition's jobs or steps may keep failing before `/health` reports them: five minutes."""
+"""How long an app's jobs or steps may keep failing before `/health` reports them: five minutes."""
 
 JOBS_KEPT_S: Final = 86_400
 """Default retention of an ended job: one day. Until then its key gives the same run. Dead letters stay."""

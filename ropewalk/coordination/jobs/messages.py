@@ -101,7 +101,7 @@ class QueueSettings(msgspec.Struct, frozen=True, omit_defaults=True):
     total_rate_period_ns: _Period = 0
 
     def for_outages(self) -> "QueueSettings":
-        """Return the settings with an edition's default retries, which last for hours."""
+        """Return the settings with an app's default retries, which last for hours."""
         return msgspec.structs.replace(self, tries=_OUTAGE_TRIES, pause_max_ns=_OUTAGE_PAUSE_NS)
 
     @property
@@ -436,12 +436,7 @@ AFTER_EARLIER_ATTEMPT: Final = "\nAn earlier attempt may have taken effect."
 """The stored end of the error of a step that is rejected after its first attempt. `failures` omits some lost ones."""
 
 ESCAPED_REFUSAL: Final = "\nA call was refused, perhaps after the attempt had taken effect."
-"""A note on a step's refusal that is not its own, and the stored end of its job's error."""
-
-
-def has_escaped(error: Rejected) -> bool:
-    """Return True if a step's refusal has the note `ESCAPED_REFUSAL`."""
-    return ESCAPED_REFUSAL in getattr(error, "__notes__", ())
+"""The stored end of a step's error, up to release 0.9.0, if a call's refusal has ended its job."""
 
 
 class JobEnded(msgspec.Struct, frozen=True, tag="job_ended", gc=False):

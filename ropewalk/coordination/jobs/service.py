@@ -7,8 +7,8 @@ Checked by: tests/coordination/jobs/test_worker.py, test_schedules.py
 
 import asyncio
 import logging
-from collections.abc import Callable, Collection, Coroutine, Sequence
-from contextlib import AbstractAsyncContextManager, nullcontext, suppress
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Sequence
+from contextlib import suppress
 from typing import Final
 
 import msgspec
@@ -53,10 +53,8 @@ JOB_KINDS: Final = ExtensionKey[Sequence[JobKind] | None]("ropewalk.job_kinds", 
 RUNS_JOBS: Final = ExtensionKey[bool]("ropewalk.runs_jobs", default=True)
 """False if a service's nodes leave all jobs to workers in other processes."""
 
-AROUND_WORKER: Final = ExtensionKey[Callable[[Node], AbstractAsyncContextManager[object]]](
-    "ropewalk.around_worker", default=nullcontext
-)
-"""The context in which a node's worker runs. Entering it may delay the worker's start."""
+BEFORE_WORKER: Final = ExtensionKey[Callable[[Node], Awaitable[None]] | None]("ropewalk.before_worker", default=None)
+"""A function that returns once a node's worker may start."""
 
 DROPPED_QUEUES: Final = ExtensionKey[Collection[str]]("ropewalk.dropped_queues", default=())
 """The queues that a service no longer has, and whose waiting jobs are to be cancelled."""
@@ -215,8 +213,9 @@ async def _work(node: Node, _: Node) -> None:
 
     IS_BACKGROUND.set(True)
     if kinds := [each for each in JOB_KINDS.of(node.service) or () if each.needs_node or RUNS_JOBS.of(node.service)]:
+        if (wait := BEFORE_WORKER.of(node.service)) is not None:
+            await wait(node)
         async with (
-            AROUND_WORKER.of(node.service)(node),
             running_jobs(node, kinds, name=node.cluster.name, lock=node.cluster.lock_name) as worker,
             node.cluster.sharing_jobs(node.name, worker),
         ):

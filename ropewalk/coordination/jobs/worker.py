@@ -37,7 +37,6 @@ from ropewalk.coordination.jobs.limits import (
 )
 from ropewalk.coordination.jobs.messages import (
     AFTER_EARLIER_ATTEMPT,
-    ESCAPED_REFUSAL,
     AttemptOutcome,
     AttemptResult,
     Declined,
@@ -50,7 +49,6 @@ from ropewalk.coordination.jobs.messages import (
     ScheduleSettings,
     Stamped,
     UnstorableResult,
-    has_escaped,
 )
 from ropewalk.coordination.jobs.owners import WORKFLOW_QUEUES
 from ropewalk.coordination.jobs.releases import ACTIVATION_FORM
@@ -126,8 +124,6 @@ class JobKind(msgspec.Struct, frozen=True):
     """For an app's jobs: see `releases.Releases`."""
     meter: FunctionMeter | None = None
     """Counts the attempts of an app's job for the console."""
-    is_held: Callable[[], bool] = bool
-    """Returns True while the worker must leave these jobs in their queue."""
 
 
 def definition_of(
@@ -412,7 +408,7 @@ class Worker:
     async def _poll_remaining_queues(self, *, renewed_s: float) -> None:
         """Lease jobs that no other worker is to run. A job from a queue that is left may be waiting for one."""
         holding = [*self._running, *((each.id, each.attempt) for each in self._results)]
-        queues = [name for name, kind in self._kinds.items() if name not in self._left and not kind.is_held()]
+        queues = [name for name in self._kinds if name not in self._left]
         limit = self._free - len(self._results)
         if queues and limit > 0:
             poll = msgspec.structs.replace(self._new_poll(0, holding), queues=queues, limit=limit)
@@ -429,8 +425,7 @@ class Worker:
     ) -> Poll:
         self._polls += 1
         lease_ms = max(1, round(self._lease_s * 1_000))
-        # The long poll includes held queues, so their jobs are noticed when the hold ends.
-        queues = [name for name, kind in self._kinds.items() if not kind.is_held()]
+        queues = list(self._kinds)
         if not holding and not results:
             self._unfinished.clear()
         if self._left & self._unfinished:
@@ -582,11 +577,8 @@ def report_of(job: LeasedJob, outcome: bytes | Stamped | Declined) -> AttemptRes
 def rejection_of(job: LeasedJob, error: Rejected, refusal: bytes) -> AttemptResult:
     """Return the report of a refused attempt. A step's error ends with why it may have taken effect all the same."""
     text = error_text(error, has_frames=False)
-    if job.id.startswith(WORKFLOW_QUEUES):
-        if job.attempt > 1:
-            text += AFTER_EARLIER_ATTEMPT
-        elif has_escaped(error):
-            text += ESCAPED_REFUSAL
+    if job.id.startswith(WORKFLOW_QUEUES) and job.attempt > 1:
+        text += AFTER_EARLIER_ATTEMPT
     return AttemptResult(job.id, job.attempt, AttemptOutcome.REJECTED, refusal, text)
 
 

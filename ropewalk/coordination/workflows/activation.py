@@ -30,7 +30,7 @@ import msgspec
 
 from ropewalk.coordination.jobs.client import may_be_paused
 from ropewalk.coordination.jobs.limits import VALUE_BYTES_MAX, WRAPPED_VALUE_BYTES
-from ropewalk.coordination.jobs.messages import Declined, Enqueue, FinalFailure, LeasedJob, Stamped, has_escaped
+from ropewalk.coordination.jobs.messages import Declined, Enqueue, FinalFailure, LeasedJob, Stamped
 from ropewalk.coordination.jobs.retry_after import pause_ms_of
 from ropewalk.coordination.jobs.value_sizes import size_problem
 from ropewalk.coordination.workflows.dispatch import child_id
@@ -840,7 +840,7 @@ class _Run:
                 except Rejected as error:
                     meter.refused += 1
                     # A step that is not new may have been interrupted by a crash.
-                    ask.is_doubtful = _may_leave_effect(what) and (tried > 1 or not is_new or has_escaped(error))
+                    ask.is_doubtful = _may_leave_effect(what) and (tried > 1 or not is_new)
                     return What.REFUSED, self._workflow.stored_refusal(error), text_of(error)[:WORDS_CHARS_MAX]
                 except BaseException as error:
                     # The supervisor: whatever a step raises, it may have been done.
@@ -1038,26 +1038,21 @@ class _Run:
                         ask.name,
                     )
                 continue
-            if is_changed := ask.name in self._replay.changed_steps and not self._replay.accepts_changed_undos:
-                if self._workflow.declares_version:
-                    advice = "If they are right, use `ropewalk workflow retry --accept`."
-                    await self._be_stuck(
-                        f"Since a migration, the undo of {ask.name} has other arguments than its step. {advice}",
-                        ask.name,
-                    )
-                    return
-                LOG.warning(
-                    "Since a migration, the undo of %s in %s has other arguments than its step.", ask.name, self._id
+            if ask.name in self._replay.changed_steps and not self._replay.accepts_changed_undos:
+                advice = "If they are right, use `ropewalk workflow retry --accept`."
+                await self._be_stuck(
+                    f"Since a migration, the undo of {ask.name} has other arguments than its step. {advice}", ask.name
                 )
+                return
             if not await self._load_result(ask):
                 return
             if isinstance(what.undo, Call) and isinstance(what.undo.target, Enqueue):
-                failure = await self._undo_by_job(ask, _job_of(ask, what.undo.target), is_changed=is_changed)
+                failure = await self._undo_by_job(ask, _job_of(ask, what.undo.target))
             else:
                 end = await self._tried(what.undo, ask, what, undoes=True)
                 failure = None if end is None or end[0] is What.DONE else end[2]
                 if failure is None:
-                    await self._noted(What.UNDONE, ask.name, digest=ask.digest, is_changed=is_changed)
+                    await self._noted(What.UNDONE, ask.name, digest=ask.digest)
             ask.done = None
             if failure is not None:
                 await self._be_stuck(f"{ask.name} can't be undone: {failure}", ask.name)
@@ -1082,7 +1077,7 @@ class _Run:
         [ask.done] = page.entries
         return True
 
-    async def _undo_by_job(self, ask: StepRequest, job: Enqueue, *, is_changed: bool) -> str | None:
+    async def _undo_by_job(self, ask: StepRequest, job: Enqueue) -> str | None:
         """Have a job undo a step. Return its error, or None if it succeeded."""
         failures, key = self._replay.failures, (ask.name, True)
         await self._until(self._is_idle)
@@ -1093,9 +1088,7 @@ class _Run:
                 result = (as_json(ask.done.value), ask.done.value_stamp) if ask.done else (b"", b"")
                 undone = UndoneStep(self._key_of(ask), function.module, function.name, *result)
                 job = job.with_options(context=encode_value(undone))
-            await self._noted(
-                What.UNDO_ENQUEUED, ask.name, job=job, serial=self._next_serial(), is_changed=is_changed
-            )
+            await self._noted(What.UNDO_ENQUEUED, ask.name, job=job, serial=self._next_serial())
         await self._until(lambda: ask.is_undone or key in failures)
         return None if ask.is_undone else failures[key].why
 

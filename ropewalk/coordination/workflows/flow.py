@@ -121,7 +121,7 @@ class Do(msgspec.Struct, frozen=True):
     is_numbered: bool = False
     """True if it has no key, so that a repeat gets a number."""
     outlasts_outages: bool = False
-    """True if it has an edition's default tries, with long pauses."""
+    """True if it has an app's default tries, with long pauses."""
 
     def pause_after(self, failures: int, named_ms: int | None = None) -> float:
         """Return the seconds to wait after so many failed attempts, the last of which may have named its pause."""
@@ -205,9 +205,9 @@ class Flow:
             key: Tells apart several steps of one function. Parallel steps need it. Without it, the steps that one
                 task repeats are numbered: `poll`, `poll#2`.
             undo: Reverses the step if the run is compensated. It gets the same arguments.
-            tries: The number of attempts. By default a step tries for about eight hours in an app with an edition,
-                and otherwise 10 times. The attempts of a job, an internal command or a child workflow don't follow
-                this or `pause_s`.
+            tries: The number of attempts. By default a step tries for about eight hours in an app, and 10 times in a
+                `Service`. The attempts of a job, an internal command or a child workflow don't follow this or
+                `pause_s`.
             pause_s: The pause after the first failure. It doubles up to a minute, or up to ten minutes if the step
                 tries for eight hours. An attempt that raises RetryAfter names its own.
             after_archive: Delays each attempt of the step and its undo until the archive can restore the journal.

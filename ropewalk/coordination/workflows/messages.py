@@ -149,8 +149,9 @@ class Note(msgspec.Struct, frozen=True, tag="workflow_note", omit_defaults=True,
     A step's end `is_doubtful` if its tries are used up, or if it is refused after an attempt that may need its undo.
     A run's end names its `open_waits`, whose results the function has not received.
 
-    Since version 9, a child has `terms`, and an undo `is_changed` if it has other arguments than its step. A note
-    `sticks` if its job, or its being stuck, follows `on_failure="stuck"`. `QueuedRun` explains the next two fields.
+    Since version 9, a child has `terms`. A note `sticks` if its job, or its being stuck, follows
+    `on_failure="stuck"`. `QueuedRun` explains the next two fields. Only workers up to release 0.9.0 have run an undo
+    that `is_changed`, with other arguments than its step.
 
     Since version 11, a note of `CONTINUED` has the next run's input as its `value`, and that run's `terms`.
     """

@@ -103,7 +103,6 @@ class Workflow(msgspec.Struct, frozen=True):
     differences: Callable[[Any, Any], set[str]] = lambda *_: set()
     terms: RunTerms | None = None
     oldest: int = 1
-    declares_version: bool = False
     sticks: bool = False
     meters: FunctionMeters = msgspec.field(default_factory=FunctionMeters)
     """Counts runs and steps, and logs their exceptions."""

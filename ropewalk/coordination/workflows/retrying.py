@@ -1,6 +1,6 @@
 """The runs with a step that has failed and will try again: their index, and their finding.
 
-Only the workers of an app with an edition report such steps, since its retries go on for hours.
+Only the workers of an app report such steps, since its retries go on for hours.
 
 Pure:       no I/O, clock or randomness.
 Checked by: tests/app/test_long_retries.py

@@ -21,7 +21,7 @@ class SimulatedFailure(Exception):
 
 
 class LastSimulatedFailure(SimulatedFailure, FinalFailure):
-    """A failure that stands for the rest of an edition's hours of tries, for which a story is too short."""
+    """A failure that stands for the rest of the default hours of tries, for which a story is too short."""
 
 
 class StandIns(Protocol):

@@ -60,6 +60,7 @@ class InboxEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     stamp: bytes = b""
     replaces: bool = False
     stores_key: bool = False
+    """False for a generated key, and in the entries that apps without an edition sent up to release 0.9.0."""
 
     @property
     def call(self) -> Call:
@@ -96,7 +97,6 @@ def enqueue_in(
     seed: bytes,
     stamp: bytes,
     replaces: bool = False,
-    stores_key: bool = False,
 ) -> str:
     """Enqueue a command of another app, and return its id: `APP/COMMAND:KEY`."""
     prefix = f"{app}/{call.name}:"
@@ -110,7 +110,7 @@ def enqueue_in(
         seed=seed or random_seed(),
         stamp=stamp,
         replaces=replaces,
-        stores_key=stores_key,
+        stores_key=key is not None,
         issued=Issued() if key is None else issued_by(transaction),
     )
     send_in_order(transaction, id_, Message(log_name(app, 0), entry.encoded()))

@@ -10,10 +10,10 @@ A group is all calls that have failed under one key since its last cancellation.
 permit counts them. A call releases its permits when it next leaves the queue. A discarded one returns there for that:
 see `failed_calls`. A permit's value ends as an id does, with the hash by which a split places it.
 
-The calls that had no delay are a second group of their key. They were due before any cancellation, so without an
-edition, `app.cancel(key=…)` leaves their permits, and only marks their dead letters.
+The calls that had no delay are a second group of their key. A cancellation deletes both, but records of releases
+0.8.0 and 0.9.0 may only mark the dead letters of the second: see `queue.Revocation`.
 
-Promise:    a retried call runs only if no other cancellation of its id or key has committed since it failed.
+Promise:    a retried call runs only if no cancellation of its id or key has committed since it failed.
 Not given:  that for calls that failed before machine version 6, whose dead letters have no `FailedCall`.
 Checked by: tests/app/test_cancelled_timers.py
 """
@@ -61,7 +61,7 @@ def grant(transaction: Transaction, row_key: bytes, call: Call, marker: bytes, *
     transaction.store.writes[permit] = b"-%016x" % hash_of(call.partition_key)
     if not marker:
         return FailedCall(call.name, row_key)
-    before = read_group(transaction, marker, is_undelayed=is_undelayed)
+    before = _read_group(transaction, marker, is_undelayed=is_undelayed)
     group = Group(before.name or row_key, before.size + 1, before.last_serial + 1 if is_undelayed else 0)
     _write_group(transaction, marker, group)
     return FailedCall(call.name, row_key, marker, group.name, serial=group.last_serial)
@@ -74,7 +74,7 @@ def release(transaction: Transaction, failed: FailedCall, row_key: bytes) -> boo
     is_permitted = revoke_call(transaction, failed.row_key)
     if not failed.marker:
         return is_permitted
-    group = read_group(transaction, failed.marker, is_undelayed=failed.serial > 0)
+    group = _read_group(transaction, failed.marker, is_undelayed=failed.serial > 0)
     if group.name != failed.group:
         return False
     _write_group(transaction, failed.marker, group._replace(size=group.size - 1))
@@ -92,13 +92,13 @@ def revoke_call(transaction: Transaction, row_key: bytes) -> bool:
 
 def revoke_group(transaction: Transaction, marker: bytes, *, is_undelayed: bool) -> bytes:
     """Delete the permit of the calls that have failed under a key. Return their group, or empty bytes."""
-    group = read_group(transaction, marker, is_undelayed=is_undelayed)
+    group = _read_group(transaction, marker, is_undelayed=is_undelayed)
     if group.name:
         _write_group(transaction, marker, group._replace(size=0))
     return group.name
 
 
-def read_group(transaction: Transaction, marker: bytes, *, is_undelayed: bool) -> Group:
+def _read_group(transaction: Transaction, marker: bytes, *, is_undelayed: bool) -> Group:
     """Return one of a key's two groups."""
     permit = marker + (_UNDELAYED_SUFFIX if is_undelayed else _SUFFIX)
     if transaction.view is not None:

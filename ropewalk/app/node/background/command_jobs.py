@@ -19,7 +19,6 @@ from ropewalk.app.database.evolution.chain import Unconvertible
 from ropewalk.app.database.evolution.conversion import TIMER
 from ropewalk.app.database.messages import Call, SeededCall
 from ropewalk.app.errors import Refuse
-from ropewalk.app.node.background.migration_gate import HELD
 from ropewalk.coordination.jobs.messages import RELEASE_BYTES, Declined, LeasedJob, Stamped
 
 
@@ -50,8 +49,6 @@ def _step_call(code: Registry, leased: LeasedJob) -> tuple[Command[Any, Any], Ca
     if step.command not in code.commands and release in leased.newer:
         raise Declined(f"This code has no command {step.command}.")
     command = code.commands[step.command]
-    if command.is_held:
-        raise Declined(HELD)
     try:
         arguments = command.arguments.converted(stored, leased.stamp, TIMER).json
         call = command.stored_call(arguments)

@@ -11,8 +11,8 @@ order. While a split has switched only some of a query's partitions to its map, 
 A Strong query that finds a row expired before the logs do runs again, at the same time, until they have passed it.
 Until then a renewal may be in flight, or come from a leader whose clock is behind.
 
-In an edition, a long query starts again on snapshots, and gives way: see `query_pacing`. If it loses a
-snapshot, it runs once more without giving way.
+A long query starts again on snapshots, and gives way: see `query_pacing`. If it loses a snapshot,
+it runs once more without giving way.
 
 Promise:    a Strong query is strictly serializable. A weaker one sees an earlier moment, with whole commands.
 Checked by: tests/app/state_machine/spanning_commands/test_queries.py, tests/app/test_long_queries.py
@@ -103,12 +103,9 @@ class _Snapshots(msgspec.Struct):
 class QueryCoordinator:
     """The queries of one replica, their `home`. `handle_of` returns a partition of the app by its number."""
 
-    def __init__(
-        self, home: LocalPartition, handle_of: Callable[[int], PartitionHandle], *, gives_way: bool = False
-    ) -> None:
+    def __init__(self, home: LocalPartition, handle_of: Callable[[int], PartitionHandle]) -> None:
         self.home, self.handle_of = home, handle_of
         self._now_s = asyncio.get_running_loop().time
-        self.gives_way = gives_way
         self.slices = time_slices()
         self.long_queries = asyncio.Semaphore(LONG_QUERIES_MAX)
         self.placement_of = lru_cache(_PLACEMENTS_CACHED)(self._placement_of)
@@ -130,14 +127,14 @@ class QueryCoordinator:
     def begin(self, level: ReadLevel, query: bytes) -> ReadAnswer | UnfinishedRead:
         """Run a query on the replica, which has just reached `level`, as far as it can without waiting."""
         try:
-            answer, uncertain_ns = self._read_now(query, self.gives_way)
+            answer, uncertain_ns = self._read_now(query)
         except (MissingPartitions, LongQuery) as obstacle:
             return partial(self._finish, query, level, obstacle.with_traceback(None))
         if not uncertain_ns or level != STRONG:
             return answer
         return partial(self._when_certain, query, uncertain_ns)
 
-    def _read_now(self, query: bytes, is_probe: bool) -> tuple[ReadAnswer, int]:
+    def _read_now(self, query: bytes, *, is_probe: bool = True) -> tuple[ReadAnswer, int]:
         """Return a query's answer from the applied state, and its `QueryRunner.uncertain_ns`."""
         replica = self.home.replica
         machine: Any = replica.partition.machine
@@ -175,7 +172,7 @@ class QueryCoordinator:
         if obstacle is None:
             await self.home.reach(STRONG, deadline_s=deadline_s)
             try:
-                return self._read_now(query, self.gives_way)
+                return self._read_now(query)
             except (MissingPartitions, LongQuery) as error:
                 obstacle = error.with_traceback(None)
         if isinstance(obstacle, LongQuery):
@@ -423,9 +420,9 @@ class _SpanningQuery:
         stores = [state.store for state in map(moment.state_of, snapshots.states) if state]
         is_remote = any(isinstance(each, RemoteStore) for each in stores)
         if not is_remote and not self._is_long:
-            return run(Probe(coordinator.slices.clock) if coordinator.gives_way else None)
+            return run(Probe(coordinator.slices.clock))
         async with coordinator.threads if is_remote else coordinator.long_queries:
-            slicer = self._slicer(stores) if coordinator.gives_way else None
+            slicer = self._slicer(stores)
             try:
                 return await run_suspendable(partial(run, slicer))
             except NotAccepted as error:

@@ -1,6 +1,5 @@
-"""A node whose migration may yet be withdrawn runs only the work whose values the old release can read."""
+"""A node whose migration may yet be withdrawn runs no work, since the old release might not read its values."""
 
-import asyncio
 from contextlib import asynccontextmanager, suppress
 from types import SimpleNamespace
 from typing import Any
@@ -18,8 +17,8 @@ from tests.runtime.partition.test_leader import seconds_pass
 RENAME = Migration(1, "Fee", renamed={"x": "y"})
 
 
-def shop(*migrations, **options):
-    app, ran = App("shop", migrations=migrations, **options), []
+def shop(*migrations):
+    app, ran = App("shop", migrations=migrations), []
     fee, code = data(id=int, **{"y" if RENAME in migrations else "x": int}), data("Code", digits=int)
     fees = app.table(fee)
 
@@ -40,12 +39,6 @@ def shop(*migrations, **options):
     @app.job(tries=1)
     async def untyped() -> Any:
         ran.append("untyped")
-
-    @app.job(tries=1)
-    async def calling(name: str) -> None:
-        ran.append("calling")
-        await (save.call if name == "save" else quote.start)(fee(1, 5))
-        ran.append("called")
 
     async def greet() -> int:
         ran.append("greet")
@@ -79,18 +72,14 @@ async def overlap(old, new, shared):
             yield node
 
 
-@pytest.mark.parametrize(
-    ("edition", "early", "held"),
-    [(None, ["greet", "send_code"], "quote, untyped"), (2027, [], "send_code, quote, untyped, calling, order")],
-)
-def test_held_work_is_listed_and_runs_once_the_release_leads(edition, early, held):
-    old, new = shop(edition=edition), shop(RENAME, edition=edition)
+def test_held_work_is_listed_and_runs_once_the_release_leads():
+    old, new = shop(), shop(RENAME)
 
     async def main():
         async with overlap(old, new, SharedMemory()) as node:
-            assert sorted(new.ran) == early
+            assert new.ran == []
             [notice] = health_of(node).notices
-            assert notice.problem.endswith(f": {held}.")
+            assert notice.problem.endswith(": send_code, quote, untyped, order.")
             await node.cluster.move("shop/0", "member-2")
             await seconds_pass(5)
             assert sorted(new.ran) == ["greet", "price", "quote", "send_code", "untyped"]
@@ -99,59 +88,36 @@ def test_held_work_is_listed_and_runs_once_the_release_leads(edition, early, hel
     run_virtual(main())
 
 
-def test_a_job_s_call_or_start_that_needs_the_new_leader_waits_and_uses_no_try():
-    old, new = shop(), shop(RENAME)
+def test_another_apps_job_waits_for_the_new_leader_with_its_call_or_start_and_uses_no_try():
+    old, new, caller, ran = shop(), shop(RENAME), App("caller"), []
+
+    @caller.job(tries=1)
+    async def calling(name: str) -> None:
+        ran.append("calling")
+        await (new.save.call if name == "save" else new.quote.start)(new.fee(1, 5))
+        ran.append("called")
 
     async def main():
-        async with overlap(old, new, SharedMemory()) as node:
-            runs = [await new.calling.start(name) for name in ("save", "quote")]
+        async with (
+            overlap(old, new, SharedMemory()) as node,
+            caller.open("memory:", clock_ns=virtual_loop().now_ns),
+        ):
+            runs = [await calling.start(name) for name in ("save", "quote")]
             await seconds_pass(33)
-            assert "called" not in new.ran
+            assert "called" not in ran
             await node.cluster.move("shop/0", "member-2")
             assert [await each.result() for each in runs] == [None, None]
-            assert new.ran.count("calling") == 2
+            assert ran.count("calling") == 2
 
     run_virtual(main())
-
-
-def test_a_held_step_interrupts_no_other_step_of_its_run():
-    def with_branches(code):
-        async def charge() -> int:
-            code.ran.append("charge")
-            await seconds_pass(2)
-            return 1
-
-        async def priced(flow):
-            await flow.do(code.greet)
-            await flow.do(code.price)
-
-        @code.app.workflow
-        async def branches(flow: Flow) -> None:
-            await asyncio.gather(flow.do(charge), priced(flow))
-
-        code.branches = branches
-        return code
-
-    old, new = with_branches(shop()), with_branches(shop(RENAME))
-
-    async def main():
-        async with overlap(old, new, SharedMemory()) as node:
-            run = await old.branches.start()
-            await seconds_pass(4)
-            assert "price" not in new.ran
-            await node.cluster.move("shop/0", "member-2")
-            await run.result()
-
-    run_virtual(main())
-    assert new.ran.count("charge") == 1
 
 
 def doubled(digits: int) -> dict:
     return {"digits": 2 * digits}
 
 
-@pytest.mark.parametrize(("migrations", "digits"), [([], 7), ([Migration(1, "Code", convert=doubled)], 14)])
-def test_after_a_withdrawal_all_results_are_read_right_even_if_the_number_is_used_again(migrations, digits):
+@pytest.mark.parametrize("migrations", [[], [Migration(1, "Code", convert=doubled)]])
+def test_after_a_withdrawal_all_results_are_read_right_even_if_the_number_is_used_again(migrations):
     old, new, last = shop(), shop(RENAME), shop(*migrations)
 
     async def main():
@@ -161,5 +127,5 @@ def test_after_a_withdrawal_all_results_are_read_right_even_if_the_number_is_use
             functions = last.send_code, last.quote, last.untyped, last.order
             return [await each.run_with_id(run.id).result() for each, run in zip(functions, old.runs, strict=True)]
 
-    assert run_virtual(main()) == [last.code(digits), last.fee(1, 5), None, 3]
-    assert sorted(last.ran) == ["price", "quote", "untyped"]
+    assert run_virtual(main()) == [last.code(7), last.fee(1, 5), None, 3]
+    assert sorted(last.ran) == ["greet", "price", "quote", "send_code", "untyped"]

@@ -1,28 +1,17 @@
-"""`App(edition=2027)`: safer defaults, and the declarations that such an app must make.
+"""The rule that a table says, with `derived=`, what the hooks of its classes mean.
 
-An edition belongs to the code, as `Registry.edition`. It is not stored, and is no part of the schema's version.
-
-Checked by: tests/app/test_edition.py
+Checked by: tests/app/test_declarations.py
 """
 
 import inspect
-from typing import Final
 
 from ropewalk.app.database.rows.definitions import TableDefinition
 from ropewalk.app.database.rows.records import RecordForm
 from ropewalk.app.errors import AppUsageError
 
-EDITION: Final = 2027
 
-
-def check_edition(edition: int) -> None:
-    """Raise AppUsageError unless this is the only edition."""
-    if type(edition) is not int or edition != EDITION:
-        raise AppUsageError(f"This release of Ropewalk has no edition {edition!r}. Leave the option out.")
-
-
-def check_table(table: TableDefinition) -> None:
-    """Raise AppUsageError if a table has migrations of its own, or hooks whose meaning would be guessed."""
+def check_hooks_are_declared(table: TableDefinition) -> None:
+    """Raise AppUsageError if a table has hooks whose meaning would be guessed."""
     if table.codec.derived is not None or table.follows:
         return
     for form in table.codec.forms:
