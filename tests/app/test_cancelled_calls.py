@@ -12,11 +12,11 @@ from ropewalk.app.database.transactions import queue, retry_permits
 from ropewalk.app.database.transactions.transaction import CURRENT
 from ropewalk.app.state_machine.failed_calls import enqueued_in, tombstone_for
 from ropewalk.core.mailbox import Discard, Retry
-from ropewalk.http.builtin_routes.dead_letter_routes import listed_aside
 from tests.app.test_cancelled_timers import START, billing, letters, load_sample, markers_and_permits, order, run_due
 from tests.console.consoles import consoled
 from tests.console.test_failed_work import act, button
 from tests.coordination.jobs.test_operating import command
+from tests.dead_letters import listed_aside
 from tests.waiting import until
 
 

@@ -11,13 +11,14 @@ from ropewalk import App, Applied, At, Refuse, Service
 from ropewalk.app.node.admin.failed_timers import TimerFilter, failed_timers
 from ropewalk.core.limits import ASIDE_LISTED_MAX
 from ropewalk.http.application import Edge
-from ropewalk.http.builtin_routes.dead_letter_routes import Retried, RetryAside, listed_aside, retry_aside
+from ropewalk.http.builtin_routes.dead_letter_routes import Retried, RetryAside, retry_aside
 from ropewalk.runtime.backup import open_backup
 from ropewalk.runtime.partition import purge
 from ropewalk.runtime.repartition import split
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.storage.sqlite import open_folder
 from tests import patient_httpx as httpx
+from tests.dead_letters import listed_aside
 from tests.runtime.test_absent_replicas import with_empty_node
 from tests.runtime.test_backup import restored
 from tests.runtime.test_placement import virtual

@@ -10,10 +10,10 @@ import pytest
 from ropewalk.app.data_tools.link.database import open_database
 from ropewalk.app.data_tools.link.outbox import _DELETE, _DISCARD, _ENTRIES, LinkOutbox, OutboxHead
 from ropewalk.app.data_tools.link.receiver import LinkReceiver
-from ropewalk.http.builtin_routes.dead_letter_routes import listed_aside
 from tests.app.data_tools.link.conftest import OUTBOX
 from tests.app.data_tools.link.rentals import rentals
 from tests.app.data_tools.link.test_relay import wait_for_calls, wait_until_equal
+from tests.dead_letters import listed_aside
 from tests.waiting import until_sync
 
 INVALID_CALL = '{"name": "rent", "arguments": {}}'

@@ -10,7 +10,7 @@ from ropewalk import App, Flow
 from ropewalk.app.data_tools.link.receiver import LinkReceiver
 from ropewalk.app.node.background.event_delivery import wait_for_inbox
 from ropewalk.app.state_machine.followed_tables.messages import LinkedCall, RowDeletion, RowUpsert
-from ropewalk.http.builtin_routes.dead_letter_routes import listed_aside
+from tests.dead_letters import listed_aside
 
 
 @dataclass
