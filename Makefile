@@ -127,7 +127,6 @@ prove: compile  ## simulate each system under faults: make prove SEEDS=100
 	$(BIN)/python -m ropewalk prove tests.app.state_machine.spanning_commands.contended:app --partitions 4 --seeds $(or $(SEEDS),1000)
 	$(BIN)/python -m tests.generated --seeds $(or $(SEEDS),200)
 	$(BIN)/python -m tests.deploys --seeds $(or $(SEEDS),200)
-	$(BIN)/python -m tests.deploys --seeds $(or $(SEEDS),100) --no-edition
 	PLAN_SEEDS=1000 $(BIN)/pytest tests/app/database/evolution/test_plans.py
 	$(BIN)/python -m tests.effects --seeds $(or $(SEEDS),200)
 

@@ -39,6 +39,17 @@ def caplog(caplog, monkeypatch):
     return caplog
 
 
+@pytest.fixture
+def table_options(monkeypatch):
+    """Store schemas as release 0.9.0 did, so that a deploy may begin a table's `renamed`, `dropped` or `upgrade`."""
+    from ropewalk.app.database.store.schema import Schema
+
+    def schema_of_09(*args, **fields):
+        return Schema(*args, **fields | {"takes_table_options": True})
+
+    monkeypatch.setattr("ropewalk.app.state_machine.deploys.migrations.Schema", schema_of_09)
+
+
 @pytest.fixture(autouse=True, scope="module")
 def frozen_survivors():
     """Exempt what earlier files have left from garbage collection. Each full collection would take half a second."""

@@ -64,10 +64,10 @@ class Model:
 
 
 class DeployHistory:
-    def __init__(self, seed, edition=True):
+    def __init__(self, seed):
         self.seed, self.random, self.partitions = seed, Random(seed), (1, 4)[seed % 2]
         self.cards = Random(f"cards {seed}")
-        self.releases = releases(self.random, self.cards, RELEASES, 2027 if edition else None)
+        self.releases = releases(self.random, self.cards, RELEASES)
         self.kills = Random(f"kills {seed}")
         self.engine, self.model, self.backup = MemoryEngine(), Model(), None
         self.tickets, self.sent = count(), {}

@@ -46,7 +46,6 @@ class Release:
     work: tuple = ("job_0", "timer_0", "flow", "event")
     indexed: int = 0
     migrations: tuple = ()
-    edition: int | None = None
     tags: tuple = ()
 
     def with_other_tags(self, random, *, may_migrate):
@@ -92,12 +91,11 @@ class Release:
         return replace(self, migrations=(*self.migrations, entry), **changes)
 
     def with_smaller_unit(self, identity):
-        """Convert a field of each class, in one of three ways."""
+        """Convert a field of each class, in one of two ways."""
         entries = [*self.migrations]
         for owner, name in ("Money", "amount"), ("Order", "visits"):
-            raw = f"upgrade=lambda row: row | more_{name}(row[{name!r}]), raw=True"
-            ways = f"convert=more_{name}, changes=[{name!r}]", f"{raw}, changes=[{name!r}]", raw
-            entries.append(f"Migration({len(entries) + 1}, {owner!r}, {ways[identity % 3]})")
+            ways = f"convert=more_{name}, changes=[{name!r}]", f"convert=more_{name}"
+            entries.append(f"Migration({len(entries) + 1}, {owner!r}, {ways[identity % 2]})")
         return replace(self, migrations=tuple(entries), unit=self.unit * 10)
 
     def of(self, owner):
@@ -130,7 +128,7 @@ def more_amount(amount: int):
 def more_visits(visits: int):
     return {{"visits": visits * 10}}
 
-app = App("shop", edition={self.edition}, migrations=[{", ".join(self.migrations)}])
+app = App("shop", migrations=[{", ".join(self.migrations)}])
 State = Enum("State", {{f"S{{each}}": each for each in range({self.members})}})
 
 {head("Money")}
@@ -239,8 +237,8 @@ def all_{name}() -> list[{name}]:
         return text
 
 
-def releases(random, tags_random, count, edition=None):
-    chain = [Release(random.choice(list(HEADS)), edition=edition)]
+def releases(random, tags_random, count):
+    chain = [Release(random.choice(list(HEADS)))]
     for number in range(1, count):
         release = replace(chain[-1], number=number)
         changes = ADDITIONS + MIGRATIONS * random.choice([0, 0, 4])

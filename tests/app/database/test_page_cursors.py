@@ -49,7 +49,7 @@ SAME_ORDER = [{"plain", "rebuilt", "totals"}, {"by rank", "by rank, with totals"
 
 
 def shop(name="plain", *, select=lambda index: index.find("open"), reverse=False, migrations=()):
-    app = App("shop", edition=2027, migrations=migrations)
+    app = App("shop", migrations=migrations)
     orders = app.table(Order)
     fields, options = INDEXES.get(name) or (["state", "made"], {})
     index = orders.index(*fields, name="listed", **options)

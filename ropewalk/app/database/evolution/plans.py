@@ -111,7 +111,7 @@ class ChangePlan:
                 sources = fields_after(sources, [each])
                 collides |= len(sources) < count
                 written = {*fields_after(dict.fromkeys(written), [each]), *(each.changes or ())}
-        is_declared = all(each.changes is not None for each in entries if each.upgrade)
+        is_declared = all(each.changes is not None for each in entries if each.convert)
         return ClassPlan(entries, sources, written if is_declared else None, collides)
 
     def is_migrated(self, kind: Kind, shapes: Shapes) -> bool:
@@ -144,13 +144,13 @@ class ChangePlan:
             case _ if old == ANY and self.missed:
                 # It may hold an instance of any class, and this plan has judged only its own.
                 known = {self._function, *names_in(self.old.shapes)}
-                is_judged = all(each.target in known and not each.upgrade for each in self.missed)
+                is_judged = all(each.target in known and not each.convert for each in self.missed)
                 yield Effect.MOVES if is_judged else Effect.UNKNOWN
 
     def _effects_on_class(self, old: str, new: str, seen: set[tuple[str, str]]) -> Iterator[Effect]:
         before, now = self.old.shapes[old], self.new.shapes[new]
         plan = self.class_plan(old)
-        has_function = any(each.upgrade for each in plan.entries)
+        has_function = any(each.convert for each in plan.entries)
         if has_function or plan.collides or (before.layout, before.head) != (now.layout, now.head):
             yield Effect.UNKNOWN
         elif before.layout in ("enum", "flag"):

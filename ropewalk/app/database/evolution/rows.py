@@ -164,7 +164,7 @@ def as_upgrades(code: AppCode, name: str, migrations: Sequence[Migration] | None
     return [
         f"migration {each.number}"
         for each in (code.chain.concerning(own.names) if migrations is None else migrations)
-        if each not in top or each.upgrade or each.renamed.keys() & each.renamed.values()
+        if each not in top or each.convert or each.renamed.keys() & each.renamed.values()
     ][-1:]
 
 

@@ -70,7 +70,7 @@ class TypeFit:
         for each in self._migrations:
             if each.target not in names:
                 continue
-            if each.upgrade and each.changes is None:
+            if each.convert and each.changes is None:
                 return ""
             names.add(each.name or each.target)
             fields = {each.renamed.get(name, name): fields[name] for name in fields if name not in each.dropped}

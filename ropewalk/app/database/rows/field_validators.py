@@ -49,11 +49,9 @@ class FieldChange:
         self, form: RecordForm, row: Any, values: Values, origin: Origin | None, changed: set[str], done: set[str]
     ) -> None:
         self._form, self._values, self._changed = form, values, changed
-        self.discarded: Values = {}
-        """The changes to earlier values that `result` has left out."""
         rules, row_class, marks = form.rules, form.row_class, marks_of(row)
         self._before = origin.values if origin and changed else None
-        self._is_stored, self._is_update = bool(origin and origin.is_valid), bool(origin and origin.is_update)
+        self._is_stored = bool(origin and origin.is_valid)
         self._is_raw = marks.is_raw and not row_class.has_post_init
         raw = dict.fromkeys(origin.raw if origin and not done else ())
         self._new = changed.union(raw, marks.bypassed if marks.is_raw else differing(dict(marks.bypassed), values))
@@ -94,16 +92,12 @@ class FieldChange:
 
     def _settle(self, after: Values) -> None:
         """Take back the changes to values that may have been transformed before."""
-        if altered := differing(self._values, after) - self._new:
-            self._discard_repeats(after, altered)
-
-    def _discard_repeats(self, after: Values, altered: set[str]) -> Values:
-        """Restore the `altered` fields that don't follow from the change. Return a run's result without that."""
         values = self._values
+        if not (altered := differing(values, after) - self._new):
+            return
         names = self._names - (self._new & self._form.rules.custom)
         before, again = self._before, self._attempt(after, names)
         anyway = {} if before is None else self._attempt(before, names)
-        discarded = self.discarded
         for name in sorted(altered):
             if before and same(anyway.get(name, ...), before.get(name)):
                 continue
@@ -111,9 +105,8 @@ class FieldChange:
             if same(again.get(name, ...), after.get(name)) and not (is_repeat and self._is_stored):
                 continue
             if before and anyway and not is_repeat and same(self._attempt(before, names).get(name), anyway.get(name)):
-                raise underivable(name)
-            discarded[name], after[name] = after.get(name), values[name]
-        return anyway
+                raise _underivable(name)
+            after[name] = values[name]
 
     def _check_discarded(self) -> None:
         """Raise ValueError if a validator transforms an unchanged value by a field that has changed."""
@@ -124,19 +117,16 @@ class FieldChange:
                     for each in (first, second):
                         self._form.rules.run_fields(copied(self._before), {name: each})
                 if same(first.discarded, second.discarded) and not same(first.discarded, now.discarded):
-                    raise underivable(name)
+                    raise _underivable(name)
 
     def _run(self, values: Values, names: set[str]) -> Values:
-        selected = {
+        selected: Selection = {
             name: self._unchanged.get(name) or list(self._valid_items.get(name, ()))
             for name in names
             if name in values
         }
-        return self._run_selected(copied(values) if self._form.has_user_code else values, selected)
-
-    def _run_selected(self, values: Values, selected: Selection) -> Values:
         rules = self._form.rules
-        valid = rules.run_fields(values, selected)
+        valid = rules.run_fields(copied(values) if self._form.has_user_code else values, selected)
         for name in selected if isinstance(rules, PydanticRules) else ():
             rules.check_foreign(name, valid[name])
         return valid
@@ -190,7 +180,7 @@ class Unreadable:
     __bool__ = __eq__ = __hash__ = __repr__ = _fail
 
 
-def underivable(name: str) -> ValueError:
+def _underivable(name: str) -> ValueError:
     """Return the error for a field that depends on a value which must not be transformed again."""
     return ValueError(
         f"`{name}` can't be derived again, since each run of the validators changes it further. "

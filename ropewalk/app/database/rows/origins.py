@@ -45,14 +45,13 @@ class Seen(Enum):
 class Origin(NamedTuple):
     """The fields of an object when a command read it (`is_valid`) or first saw it. `owner` keeps its id in use.
 
-    The validators of the `raw` fields have not run, and those of the `validated` ones have. A change `is_update` if
-    a command makes it to a stored row. `constructed` has the fields as its constructor left them, if `values` differ.
+    The validators of the `raw` fields have not run, and those of the `validated` ones have. `constructed` has the
+    fields as its constructor left them, if `values` differ.
     """
 
     owner: Any
     values: Values
     is_valid: bool
-    is_update: bool = False
     raw: Collection[str] = ()
     validated: Collection[str] = ()
     seen: Seen = Seen.LATE
@@ -111,7 +110,7 @@ def remember(row: Any, origins: Origins, *, is_valid: bool = False, seen: Seen =
     """Note the present fields of an object and of those nested in it, unless earlier ones are known."""
     values = _values(row)
     if type(row) in _CUSTOM_FIELDS and (is_valid or id(row) not in origins):
-        origins[id(row)] = Origin(row, copied(values), is_valid, is_valid, seen=seen)
+        origins[id(row)] = Origin(row, copied(values), is_valid, seen=seen)
         if is_valid and type(row) in _DEFERRING:
             _note_read(row, origins)
     elif (origin := origins.get(id(row))) and origin.seen is Seen.IN_HOOK and same(origin.values, values):
@@ -205,7 +204,7 @@ def remember_edit(row: Any, before: Any, origins: Origins) -> None:
     """Note an object as an edited copy of a valid one, or as all new if `before` has another type."""
     is_update = type(before) is type(row)
     known = _values(before) if is_update else {}
-    origins[id(row)] = Origin(row, copied(known), is_update, is_update, seen=Seen.DECODED)
+    origins[id(row)] = Origin(row, copied(known), is_update, seen=Seen.DECODED)
     for name, value in _values(row).items():
         for each, old in _matched(value, known.get(name)):
             remember_edit(each, old, origins)

@@ -29,9 +29,8 @@ class HookRule:
         raise NotImplementedError
 
     def begin(self, form: RecordForm, row: Any, origin: Origin | None) -> set[str]:
-        """Return the fields that the command has changed, if the rule needs them. No validator has run yet."""
-        del form, row, origin
-        return set()
+        """Return the fields that the command has changed. No validator has run yet."""
+        raise NotImplementedError
 
     def apply(
         self, forms: Forms, form: RecordForm, row: Any, values: Values, origins: Origins, changes: Changes

@@ -81,7 +81,7 @@ class Overlap:
         if self.code.has_function(name):
             concerning = self.code.chain.concerning(self.code.functions[name].results.declared.names)
             classes |= {each.target for each in concerning}
-        return any(each.upgrade and each.target in classes for each in self.migrations)
+        return any(each.convert and each.target in classes for each in self.migrations)
 
     def _new(self, name: str) -> Contract:
         contract: Contract = self.code.derived[self.code.functions[name].contracts.own]

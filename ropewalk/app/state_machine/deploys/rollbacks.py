@@ -42,14 +42,14 @@ def order_problems(stored: Schema, code: Registry) -> Iterator[str]:
         elif len(table.upgrades) > earlier.upgrades.get(name, 0):
             change = f"upgraded the rows of {name} with {table.upgrades[-1]}"
             advice = (
-                "write the inverse upgrade under a new name. If this code does read the upgraded rows, keep its "
+                "write a Migration with the inverse. If this code does read the upgraded rows, keep its "
                 f"`upgrade=`, or use {way_back(stored)}"
             )
         elif not definition.has_fields_of(table.newest) and (
             change := _field_change(name, own[name], table.newest, definition.codec)
             or ("" if has_run(stored, code) else f"changed the fields of {name}")
         ):
-            advice += ", and with `dropped=` or `renamed=` for the newer fields"
+            advice += ", and with a Migration that drops or renames the newer fields"
         elif not (change := _constraint_change(name, own[name], table)):
             continue
         yield f"{definition.line}: Newer code has {change}. Deploy that code here too. To roll back, {advice}."
@@ -105,7 +105,7 @@ def rollback_warnings(schema: Schema, log_name: str) -> Iterator[str]:
     if kept:
         yield (
             f"{log_name} is rolled back, and keeps {'; '.join(kept)}. The next release must define them again, or "
-            "delete them with `dropped=`."
+            "delete them: a field with a Migration's `dropped=`, and a table with the App's."
         )
 
 

@@ -1,8 +1,8 @@
 """The order of an app's schemas, so that code which starts later doesn't count as newer.
 
 The schema lists the versions that have led the partition. `deploys.rollbacks` says when code of an earlier one may
-run. It undoes nothing. To go back for good, code must differ from what was recorded: by `renamed`, `dropped`, an
-`upgrade`, or a higher `schema_version`.
+run. It undoes nothing. To go back for good, code must differ from what was recorded: by a `Migration`, or
+a higher `schema_version`.
 
 Checked by: tests/app/test_deploys.py
 """

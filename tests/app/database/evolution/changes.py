@@ -28,7 +28,7 @@ VALUES = {
 KINDS = [*VALUES][:-2] * 4 + [*VALUES][-2:]
 SCALARS = [*VALUES][:10]
 NESTED = {"list[Line]": "[{}, {}]", "Line | None": "{}", "dict[str, Line]": "{{'b': {}, 'a': {}}}"}
-CHANGES = ["add", "member", "rename", "drop", "convert", "convert", "upgrade", "upgrade"] * 3
+CHANGES = ["add", "member", "rename", "drop", "convert", "convert", "convert", "convert"] * 3
 CHANGES += ["swap", "retype", "bound", "renumber", "rename member", "forget", "collide", "hook"]
 PRELUDE = """
 import re
@@ -102,27 +102,18 @@ class Types:
             case "hook":
                 self.has_hook = True
             case _:
-                self._add_function(random, change, cls, name, random.choice([fresh, name, other]))
+                self._add_function(random, cls, name, random.choice([fresh, name, other]))
 
-    def _add_function(self, random, option, cls, read, written):
+    def _add_function(self, random, cls, read, written):
         fields, function = self.fields[cls], f"function_{len(self.entries)}"
         hint = fields[read][0]
         kind = random.choice([random.choice(KINDS), fields.get(written, [hint])[0]])
         values = VALUES.get(kind, ["None"]) + random.choice([[]] * 5 + [["1", "'PAID'", "'2.50'"]])
         is_dropped = read != written and random.random() < 0.4
         changes = random.choice([[written]] * 6 + [None, []])
-        if option == "convert":
-            value = read if kind == hint and random.random() < 0.5 else f"pick({read}, {', '.join(values)})"
-            self.functions += f"def {function}({read}: {hint}):\n    return {{{written!r}: {value}}}\n"
-            options = f"dropped={[read] * is_dropped}, changes={changes}"
-        else:
-            value = "taken" if kind == hint and random.random() < 0.5 else f"pick(row, {', '.join(values)})"
-            taken = f"row.{'pop' if is_dropped else 'get'}({read!r})"
-            self.functions += (
-                f"def {function}(row):\n    taken = {taken}\n    return row | {{{written!r}: {value}}}\n"
-            )
-            options = f"changes={changes and changes + [read] * is_dropped}"
-        self.entries.append(f"{cls!r}, {option}={function}, {options}")
+        value = read if kind == hint and random.random() < 0.5 else f"pick({read}, {', '.join(values)})"
+        self.functions += f"def {function}({read}: {hint}):\n    return {{{written!r}: {value}}}\n"
+        self.entries.append(f"{cls!r}, convert={function}, dropped={[read] * is_dropped}, changes={changes}")
         fields[written] = kind, ""
         if is_dropped:
             del fields[read]

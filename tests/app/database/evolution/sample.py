@@ -24,7 +24,7 @@ def shop(field="amount", states="NEW PAID", **options):
     def note(place: str, value: order) -> None:
         seen[place] = value
 
-    @app.job
+    @app.job(reuse="same")
     async def echo(place: str, value: order) -> order:
         seen[place] = value
         return value
@@ -36,7 +36,7 @@ def shop(field="amount", states="NEW PAID", **options):
     async def rest() -> None:
         has_slept.set()
 
-    @app.workflow
+    @app.workflow(reuse="same")
     async def child(flow: Flow) -> order:
         return await flow.do(load)
 

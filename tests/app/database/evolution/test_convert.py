@@ -89,7 +89,7 @@ def test_a_model_s_bytes_arrive_as_bytes_and_a_returned_hash_is_not_hashed_again
 
 def test_later_entries_reach_a_returned_instance_and_never_miss_a_dict():
     def deployed(make):
-        chain = converting(int, lambda x: {"x": [make(x=x)] * 2}), Migration(2, "Money", upgrade=times_100, raw=True)
+        chain = converting(int, lambda x: {"x": [make(x=x)] * 2}), Migration(2, "Money", convert=times_100)
         return after(migrating(("x", int)), [5], migrating(("x", list[MONEY]), *chain)).x
 
     assert deployed(MONEY) == deployed(lambda x: {"$ropewalk": "Money", "x": x}) == [MONEY(500)] * 2
@@ -120,8 +120,6 @@ def test_the_history_keeps_only_the_dropped_fields_that_were_read():
         (converting(list[Decimal], lambda x: {"z": x}), "`z` of Row would be lost"),
         (converting(list[Decimal], lambda _: {"x": 1}), "doesn't fit"),
         (converting(list[Decimal], lambda _: {"x": []}, changes=[]), "`x`, which is not in its `changes`"),
-        (Migration(1, "Row", upgrade=lambda row: row | {"x": []}, changes=["y"]), "`x`, which is not in"),
-        (Migration(1, "Row", upgrade=lambda row: {"id": row["id"]}, changes=["y"]), "`x`, which is not in"),
     ],
 )
 def test_a_wrong_conversion_refuses_the_deploy(entry, reason):
@@ -139,8 +137,7 @@ def test_a_missing_field_refuses_the_deploy():
     [
         ({"convert": lambda x: {"x": x}}, "`x` needs an annotation"),
         ({"convert": lambda **fields: fields}, "ordinary parameter"),
-        ({"convert": dict, "upgrade": times_100}, "either"),
-        ({"upgrade": times_100, "changes": "x"}, "list of fields"),
+        ({"convert": times_100, "changes": "x"}, "list of fields"),
         ({"changes": ["x"]}, "no `convert`"),
     ],
 )

@@ -46,9 +46,7 @@ def to_cents(id: int, euros: Decimal) -> dict:
 def billing(form, *, is_new, calls_twice=False):
     """Return an app. The old code hangs after its command, and the new one has migrated what `form` says."""
     target = "settle" if form == "job with a migrated command" else "Bill"
-    app = App(
-        "billing", edition=2027, migrations=[Migration(1, target, convert=to_cents, dropped=["euros"])] * is_new
-    )
+    app = App("billing", migrations=[Migration(1, target, convert=to_cents, dropped=["euros"])] * is_new)
     accounts, called = app.table(Account), []
     has_cents = is_new and target == "Bill"
     bill_type = data("Bill", id=int, cents=int) if has_cents else data("Bill", id=int, euros=Decimal)

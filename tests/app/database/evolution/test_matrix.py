@@ -40,12 +40,16 @@ def data(name="Fee", **fields):
     )
 
 
-def times_100(value):
-    return {**value, "x": value["x"] * 100}
+def times_100(x: int):
+    return {"x": x * 100}
 
 
-def plus_1(value):
-    return {**value, "x": value["x"] + 1}
+def plus_1(x: int):
+    return {"x": x + 1}
+
+
+def row_times_100(row):
+    return row | times_100(row["x"])
 
 
 class Change(NamedTuple):
@@ -78,8 +82,8 @@ SHORTER, SETTLED = IntEnum("State", "PAID"), IntEnum("State", "SETTLED NEW")
 AB, BA = (NamedTuple("Pair", [(name, int) for name in each]) for each in ("ab", "ba"))
 MONEY, PRICE, TIP = (data(name, x=int) for name in ("Money", "Price", "Tip"))
 STRUCT, CAMEL = (msgspec.defstruct("Fee", [(each, int, 0)], rename="camel") for each in ("net_fee", "net_price"))
-CENTS = (Migration(1, "Fee", upgrade=times_100),)
-MONEY_CENTS = (Migration(1, "Money", upgrade=times_100),)
+CENTS = (Migration(1, "Fee", convert=times_100),)
+MONEY_CENTS = (Migration(1, "Money", convert=times_100),)
 UPGRADED = {"refused_in": "client_result", "reason": "outdated_caller.*Migration 1"}
 IN_ROWS = "row history"
 
@@ -94,7 +98,7 @@ CHANGES = {
     ),
     "upgrade": retyped(data, int, 5, int, 500, CENTS, **UPGRADED),
     "upgrade of an unset field": Change(model(x=(int, 5))(), model(x=(int, 5))(x=500), CENTS, **UPGRADED),
-    "skipped release": retyped(model, int, 5, int, 501, (*CENTS, Migration(2, "Fee", upgrade=plus_1)), **UPGRADED),
+    "skipped release": retyped(model, int, 5, int, 501, (*CENTS, Migration(2, "Fee", convert=plus_1)), **UPGRADED),
     "deleted migration": retyped(data, int, 5, int, 0, (Migration(2, "Fee"),), EVERYWHERE, "needs migration 1"),
     "inner class": retyped(
         data,
@@ -120,7 +124,15 @@ CHANGES = {
     "sequence": retyped(model, Sequence[MONEY], [MONEY(5)], Sequence[MONEY], [MONEY(500)], MONEY_CENTS, **UPGRADED),
     "wider union": retyped(data, MONEY, MONEY(5), TIP | MONEY, MONEY(5), skipped="http_answer"),
     "table's upgrade": retyped(
-        data, int, 5, int, 500, table={"upgrade": times_100}, skipped=f"{IN_ROWS} client_result"
+        data,
+        int,
+        5,
+        int,
+        500,
+        table={"upgrade": row_times_100},
+        skipped=IN_ROWS,
+        refused_in="client_result",
+        reason="outdated_caller.*row_times_100",
     ),
     "table's rename": Change(
         data(x=(int, 0))(5), data(y=(int, 0))(5), table={"renamed": {"x": "y"}}, skipped=IN_ROWS
@@ -191,11 +203,11 @@ def release(place, value, migrations=(), table=None, *, is_first):
 
     definitions = {
         "timer other_app linked client": lambda: app.command(take),
-        "job dead_job": lambda: app.job(tries=1)(take),
+        "job dead_job": lambda: app.job(tries=1, reuse="same")(take),
         "run": lambda: app.workflow(taking),
         "reply command_step client_result": lambda: app.command(make),
-        "job_result job_step": lambda: app.job(make),
-        "run_result child_step": lambda: app.workflow(making),
+        "job_result job_step": lambda: app.job(reuse="same")(make),
+        "run_result child_step": lambda: app.workflow(reuse="same")(making),
         "plain_step": lambda: plain,
         "event": lambda: app.subscribe(app, "sold")(handle),
     }
@@ -273,6 +285,7 @@ def cells():
 
 @pytest.mark.parametrize(("change", "place", "partitions"), list(cells()))
 @pytest.mark.second_tier
+@pytest.mark.usefixtures("table_options")
 def test_a_value_is_right_or_is_refused_by_name(change, place, partitions, caplog):
     old = release(place, change.before, (), change.table, is_first=True)
     new = release(place, change.after, change.migrations, change.table, is_first=False)

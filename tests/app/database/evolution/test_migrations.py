@@ -4,11 +4,9 @@ import asyncio
 from base64 import b32decode, b32encode
 from dataclasses import make_dataclass
 from datetime import timedelta
-from decimal import Decimal
 from types import SimpleNamespace
 from typing import Annotated, Any
 
-import msgspec
 import pytest
 from pydantic import AfterValidator, PlainSerializer
 
@@ -17,20 +15,25 @@ from ropewalk.app import AppUsageError, Encoded, Migration
 from ropewalk.app.state_machine.deploys.old_nodes import check_nodes
 from ropewalk.errors import Rejected
 from tests.app.database.evolution.test_matrix import (
-    AB,
-    BA,
     HOUR,
-    INSERTED,
     MONEY,
-    STATE,
     data,
     model,
     plus_1,
+    row_times_100,
     times_100,
 )
 from tests.app.test_deploys import machine_of, version
 
-CENTS = Migration(1, "Row", upgrade=times_100)
+CENTS = Migration(1, "Row", convert=times_100)
+
+
+def y_plus_1(y: int):
+    return plus_1(y)
+
+
+def row_plus_1(row):
+    return row | plus_1(row["x"])
 
 
 def migrating(*parts, **options):
@@ -56,7 +59,7 @@ def after(first, values, *deploys, partitions=1):
 
 @pytest.mark.parametrize("partitions", [1, 4])
 def test_each_migration_applies_once_whichever_releases_ran(partitions):
-    chain = CENTS, Migration(2, "Row", renamed={"x": "y"}), Migration(3, "Row", renamed={"y": "x"}, upgrade=plus_1)
+    chain = CENTS, Migration(2, "Row", renamed={"x": "y"}), Migration(3, "Row", renamed={"y": "x"}, convert=y_plus_1)
     for numbers in [3], [1, 1, 3, 3], [2, 3]:
         deploys = [
             migrating(("y" if each == 2 else "x", int), *chain[:each], index=lambda t: t.unique("id"))
@@ -66,18 +69,65 @@ def test_each_migration_applies_once_whichever_releases_ran(partitions):
 
 
 def test_new_data_begins_at_the_code_s_number():
-    assert after(migrating(("x", int), CENTS), [5], migrating(("x", int), Migration(2, "Row", upgrade=plus_1))).x == 6
+    assert after(migrating(("x", int), CENTS), [5], migrating(("x", int), Migration(2, "Row", convert=plus_1))).x == 6
 
 
+@pytest.mark.usefixtures("table_options")
 def test_a_table_s_own_declarations_come_first_and_new_ones_are_then_refused():
-    both = migrating(("x", int), CENTS, renamed={"w": "x"}, upgrade=plus_1)
+    both = migrating(("x", int), CENTS, renamed={"w": "x"}, upgrade=row_plus_1)
     assert after(migrating(("w", int)), [5], both, both).x == 600
     with pytest.raises(Rejected, match=r'Append Migration\(2, "Row"'):
-        after(migrating(("x", int), CENTS), [5], migrating(("x", int), CENTS, upgrade=plus_1))
+        after(migrating(("x", int), CENTS), [5], migrating(("x", int), CENTS, upgrade=row_plus_1))
+
+
+@pytest.mark.parametrize(
+    ("fields", "option"),
+    [([("y", int)], {"renamed": {"x": "y"}}), ([], {"dropped": ["x"]}), ([("x", int)], {"upgrade": row_plus_1})],
+)
+def test_a_table_s_own_option_begins_only_on_a_schema_of_0_9_and_may_then_stay(fields, option, request):
+    first, new = migrating(("x", int)), migrating(*fields, **option)
+    with first.app.test() as test:
+        store(first, 5)
+        with pytest.raises(Rejected, match=r'takes no new .* Append Migration\(1, "Row"'):
+            test.restart(new.app)
+        test.restart(first.app)
+        assert test.rows(first.table) == [first.row(1, 5)]
+    request.getfixturevalue("table_options")
+    with first.app.test() as test:
+        store(first, 5)
+        request.getfixturevalue("monkeypatch").undo()
+        for _ in range(2):
+            test.restart(new.app)
+            assert not machine_of(test).schema.takes_table_options
+        test.advance(hours=2)
+        expected = new.row(1, *[5 + ("upgrade" in option)] * len(fields))
+        assert test.rows(new.table) == new.seen == [expected]
+
+
+def test_a_conversion_that_sets_nothing_rotates_a_key():
+    def secret(encode, decode):
+        return "x", Annotated[str, Encoded(encode, decode)]
+
+    def either(text):
+        return b32decode(text) if text.isupper() else bytes.fromhex(text.decode())
+
+    def as_hex(json):
+        return json.hex().encode()
+
+    options, rotation = {"history": timedelta(days=1)}, Migration(1, "Row", convert=lambda: {})
+    first = migrating(secret(b32encode, b32decode), **options)
+    last = migrating(secret(as_hex, lambda text: bytes.fromhex(text.decode())), rotation, **options)
+    with first.app.test() as test:
+        first.do(lambda: first.table.add(first.row(1, "old")))
+        first.do(lambda: first.table.put(first.row(1, "new")))
+        test.restart(migrating(secret(as_hex, either), rotation, **options).app)
+        test.advance(seconds=5)
+        test.restart(last.app)
+        assert last.do(lambda: sorted(each.row.x for each in last.table.history(1))) == ["new", "old"]
 
 
 def test_numbers_never_fall_and_an_entry_stays_while_a_job_needs_it():
-    first, second = migrating(("x", int)), Migration(2, "Row", upgrade=plus_1)
+    first, second = migrating(("x", int)), Migration(2, "Row", convert=plus_1)
     with first.app.test() as test:
         store(first, 5)
         test.restart(migrating(("x", int), CENTS, second).app)
@@ -89,28 +139,13 @@ def test_numbers_never_fall_and_an_entry_stays_while_a_job_needs_it():
         assert tidied.load.call_sync(1).x == 501
 
 
-def test_an_upgrade_gets_and_returns_names():
-    def restructure(row):
-        pair = {"$ropewalk": "Pair", "a": 1, "b": 2}
-        assert row == {"$ropewalk": "Row", "id": 1, "state": "NEW", "pair": pair, "total": "1.50"}
-        return {**row, "state": "PAID", "total": {"$ropewalk": "Money", "x": int(Decimal(row["total"]) * 2)}}
-
-    chain = Migration(1, "Row", upgrade=restructure), Migration(2, "Money", upgrade=times_100)
-    new = migrating(("state", INSERTED), ("pair", BA), ("total", MONEY), *chain)
-    first = migrating(("state", STATE), ("pair", AB), ("total", Decimal))
-    assert after(first, [STATE.NEW, AB(1, 2), Decimal("1.50")], new) == new.row(
-        1, INSERTED.PAID, BA(a=1, b=2), MONEY(300)
-    )
-
-
 @pytest.mark.parametrize(
     ("field", "options", "reason"),
     [
         (("y", int, 0), {"renamed": {"z": "y"}}, "`x` of Row would be lost"),
-        (("x", int), {"upgrade": lambda row: row["z"]}, "Migration 1 fails.*KeyError"),
-        (("x", int), {"upgrade": lambda _: None}, "returned a NoneType"),
-        (("x", int), {"upgrade": lambda row: {**row, "id": 2}}, "key would change"),
-        (("x", MONEY), {"upgrade": lambda row: {**row, "x": {"x": 1}}}, "without its class"),
+        (("x", int), {"convert": lambda: {}["z"]}, "Migration 1 fails.*KeyError"),
+        (("x", int), {"convert": lambda: None}, "returned a NoneType"),
+        (("x", int), {"convert": lambda: {"id": 2}}, "key would change"),
     ],
 )
 def test_a_wrong_migration_is_refused(field, options, reason):
@@ -135,13 +170,13 @@ def test_an_invalid_declaration_is_refused(migrations):
 
 
 def test_a_misspelt_target_is_named(caplog):
-    after(migrating(("x", int)), [5], migrating(("x", int), Migration(1, "Rwo", upgrade=times_100)))
+    after(migrating(("x", int)), [5], migrating(("x", int), Migration(1, "Rwo", convert=times_100)))
     assert "Migration 1 names Rwo" in caplog.text
 
 
 def test_a_migration_reaches_encoded_fields_subclasses_and_untyped_fields():
     secret, base = Annotated[MONEY, Encoded(b32encode, b32decode)], data("Money", x=int)
-    cents, derived = Migration(1, "Money", upgrade=times_100), make_dataclass("Coin", [("year", int)], bases=(base,))
+    cents, derived = Migration(1, "Money", convert=times_100), make_dataclass("Coin", [("year", int)], bases=(base,))
     new = migrating(("y", secret), cents, Migration(2, "Row", renamed={"x": "y"}))
     assert after(migrating(("x", secret)), [MONEY(5)], new).y == MONEY(500)
     for hint in base, Any:
@@ -157,7 +192,7 @@ def test_validators_and_serializers_apply_once():
         salted=Annotated[str, AfterValidator(lambda text: f"{text}!")],
         url=Annotated[str, PlainSerializer(str.upper)],
     )
-    new = migrating(("fee", fee), Migration(1, "Fee", upgrade=times_100))
+    new = migrating(("fee", fee), Migration(1, "Fee", convert=times_100))
     assert vars(after(migrating(("fee", fee)), [fee(x=5, salted="a", url="b")], new).fee) == {
         "x": 500,
         "salted": "a!",
@@ -172,7 +207,7 @@ def test_a_rename_keeps_other_indexes_and_the_history_loses_dropped_values():
         Migration(1, "Row", renamed={"a": "b"}),
     )
     last = migrating(
-        ("x", int), ("b", int), rename, Migration(2, "Row", dropped=["fax"], upgrade=times_100), **options
+        ("x", int), ("b", int), rename, Migration(2, "Row", dropped=["fax"], convert=times_100), **options
     )
     with first.app.test() as test:
         store(first, 5, 6, "555")
@@ -198,13 +233,13 @@ def test_a_key_and_a_table_s_class_can_be_renamed():
 
 def test_a_function_s_arguments_are_migrated_and_its_recorded_steps_still_match():
     old, seen = App("shop"), []
-    new = App("shop", migrations=[Migration(1, "remind", renamed={"user": "customer"}, upgrade=times_100)])
+    new = App("shop", migrations=[Migration(1, "remind", renamed={"user": "customer"}, convert=times_100)])
 
-    @old.job(name="remind")
+    @old.job(name="remind", reuse="same")
     async def before(user: str, x: int = 5) -> None:
         seen.append((user, x))
 
-    @new.job
+    @new.job(reuse="same")
     async def remind(customer: str, x: int = 7) -> None:
         seen.append((customer, x))
 
@@ -228,7 +263,8 @@ def test_a_function_s_arguments_are_migrated_and_its_recorded_steps_still_match(
     assert seen == [("ben", 5), ("cy", 7), ("ada", 500)]
 
 
-@pytest.mark.parametrize("changes", [{"upgrade": times_100}, {"options": {"migrations": [CENTS]}}])
+@pytest.mark.parametrize("changes", [{"upgrade": row_times_100}, {"options": {"migrations": [CENTS]}}])
+@pytest.mark.usefixtures("table_options")
 def test_another_app_s_rows_get_that_app_s_migrations(changes):
     def mailing(shop):
         mail = App("mail")
@@ -244,9 +280,10 @@ def test_another_app_s_rows_get_that_app_s_migrations(changes):
     assert new.seen == [new.row(1, 500)]
 
 
+@pytest.mark.usefixtures("table_options")
 def test_a_table_s_upgrade_is_refused_while_a_part_of_its_rows_waits_alone():
     def inner_cents(row):
-        return {**row, "x": times_100(row["x"])}
+        return {**row, "x": row_times_100(row["x"])}
 
     def refund(money: MONEY) -> None:
         pass
@@ -276,50 +313,3 @@ def test_a_first_migration_waits_for_nodes_that_keep_stamps(companion, old):
     start_beside(old + 1, CENTS)
     with pytest.raises(Rejected, match=r"b runs Ropewalk 0\.5"):
         start_beside(old, CENTS)
-
-
-def converting(convert, *before):
-    upgrades = [lambda row, each=each: {**row, "x": each(row["x"])} for each in (*before, convert)]
-    return migrating(("x", int), *(Migration(at, "Row", upgrade=each) for at, each in enumerate(upgrades, 1)))
-
-
-@pytest.mark.parametrize(
-    ("kind", "value", "steps"),
-    [
-        (Decimal, Decimal(5), [lambda x: int(x * 100)]),
-        (Decimal | None, Decimal("5.50"), [lambda x: int(100 * x)]),
-        (Decimal | str, Decimal(5), [lambda x: int(x * 2)]),
-        (Any, Decimal(5), [lambda x: int(x * 10)]),
-        (dict[str, list[Decimal]], {"a": [Decimal(5)]}, [lambda x: int(x["a"][0] * 2)]),
-    ],
-)
-def test_repeating_the_text_of_a_decimal_is_refused(kind, value, steps):
-    with pytest.raises(Rejected, match=r"`x` as text.*Decimal"):
-        after(migrating(("x", kind)), [value], converting(*steps))
-
-
-@pytest.mark.parametrize(
-    ("value", "convert", "expected"),
-    [
-        (Decimal(5), lambda x: int(Decimal(x) * 100), 500),
-        (Decimal(5), lambda x: int(x + "00") * (type(x) is str), 500),
-        (Decimal(5), lambda x: len(msgspec.json.encode(x)), 3),
-        ("5", lambda x: int(x * 2 + x), 555),
-    ],
-)
-def test_an_upgrade_still_gets_plain_text(value, convert, expected):
-    assert after(migrating(("x", type(value))), [value], converting(convert)).x == expected
-
-
-@pytest.mark.parametrize(
-    ("value", "steps", "verb"),
-    [(Decimal(5), [lambda x: int(x + x)], "adds"), (5, [lambda x: int(x * 2), str], "multiplies")],
-)
-def test_a_use_of_text_that_can_be_intended_is_only_logged(caplog, value, steps, verb):
-    assert after(migrating(("x", type(value))), [value], converting(*steps)).x == 55
-    assert f"{verb} `x` as text" in caplog.text
-
-
-def test_a_comparison_that_text_gets_wrong_is_logged(caplog):
-    after(migrating(("x", list[Decimal])), [[Decimal(9), Decimal(10)]], converting(lambda x: int(max(x))))
-    assert "Migration 1 compares `x` as text" in caplog.text

@@ -38,11 +38,11 @@ def test_a_rename_with_a_bound_that_json_schemas_lack_is_checked_on_all_rows(mak
 
 
 def test_no_validator_changes_a_field_outside_changes():
-    def upgrade(row):
-        return row | {"x": Decimal(row["x"]), "n": 2}
+    def convert(x: Decimal):
+        return {"x": x, "n": 2}
 
     rounded = Annotated[Decimal, AfterValidator(lambda x: round(x, 1))]
-    entry = Migration(1, "Row", upgrade=upgrade, changes=["n"])
+    entry = Migration(1, "Row", convert=convert, changes=["n"])
     first, new = App("shop"), App("shop", migrations=[entry])
     row = model("Row", id=int, x=Decimal, n=int)
     before, after = first.table(row), new.table(model("Row", id=int, x=rounded, n=int))

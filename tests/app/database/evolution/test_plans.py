@@ -78,7 +78,7 @@ def test_a_planned_conversion_equals_the_general_one_and_a_kept_index_a_rebuilt_
     [
         ("plans.ChangePlan.kept_fields", frozenset("abcn"), "A stale index"),
         ("row_plans.RowPlan.can_fail", lambda *_: False, "It has failed"),
-        ("direct._named", lambda *_: lambda data: data, "Another result"),
+        ("direct._reader", lambda *_: lambda data: data, "Another result"),
     ],
 )
 def test_a_planted_bug_is_found(target, bug, finding, monkeypatch):

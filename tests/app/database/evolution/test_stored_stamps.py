@@ -11,6 +11,10 @@ from tests.app.database.evolution.sample import WRITTEN_NS, clock_from, shop
 from tests.waiting import until_sync
 
 
+def to_cents(amount: int):
+    return {"amount": amount * 100}
+
+
 # Release 0.5.0 recorded no enum's members in events, replies and finished runs.
 @pytest.mark.parametrize(("sample", "states"), [("marks", "NEW PAID LOST"), ("stamps", "NEW VOID PAID")])
 def test_a_stored_sample_is_migrated_in_every_place(sample, states, tmp_path, monkeypatch):
@@ -19,7 +23,7 @@ def test_a_stored_sample_is_migrated_in_every_place(sample, states, tmp_path, mo
         archive.extractall(tmp_path)
     monkeypatch.setattr("time.time_ns", clock_from(WRITTEN_NS + 1_200 * 10**9))
     migrations = [
-        Migration(1, "Money", upgrade=lambda money: {**money, "amount": money["amount"] * 100}),
+        Migration(1, "Money", convert=to_cents),
         Migration(2, "Money", renamed={"amount": "cents"}),
     ]
     code = shop("cents", states, migrations=migrations)

@@ -5,6 +5,8 @@ from dataclasses import dataclass
 from datetime import timedelta
 from decimal import Decimal
 from enum import StrEnum
+from functools import partial
+from inspect import Parameter, Signature
 from typing import Any
 
 import msgspec
@@ -47,7 +49,7 @@ class Color(StrEnum):
 
 LINE = model("Line", n=int, note=(Any, None), fee=Money)
 UNTYPED = {"decimal": Decimal("1.5"), "member": Color.RED, "tuple": (1, 2), "keys": {1: 2}}
-LATER = Migration(2, "Money", upgrade=times_100), Migration(3, "State", renamed={"PAID": "SETTLED"})
+LATER = Migration(2, "Money", convert=times_100), Migration(3, "State", renamed={"PAID": "SETTLED"})
 
 
 def arrived(place, before, after, migrations=()):
@@ -57,13 +59,12 @@ def arrived(place, before, after, migrations=()):
 
 
 @pytest.mark.parametrize("place", ["row", "job"])
-def test_a_value_that_an_upgrade_moves_stays_what_it_was(place):
+def test_a_value_that_a_conversion_moves_stays_what_it_was(place):
     moves = {
         "subclass": (Coin, Coin(5), Coin, Coin(500)),
         "base": (Money, Coin(5, 7), Money, Coin(500, 7)),
         "member": (STATE, STATE.PAID, SETTLED, SETTLED.SETTLED),
         "union": (Color | str, Color.RED, Color | str, Color.RED),
-        "label": (Color, Color.RED, str, "RED"),
         "untyped": (Any, UNTYPED, Any, UNTYPED),
         "typed": (Any, Decimal("1.5"), Decimal, Decimal("1.5")),
         "items": (Any, (Money(5),), list[Money], [Money(500)]),
@@ -75,25 +76,33 @@ def test_a_value_that_an_upgrade_moves_stays_what_it_was(place):
         )
         for prefix, at in (("old_", 0), ("new_", 2))
     )
-    move = Migration(1, "Fee", upgrade=lambda fee: {f"new_{name}": fee[f"old_{name}"] for name in moves})
+
+    def convert(**fields):
+        return {name.replace("old_", "new_"): each for name, each in fields.items()}
+
+    convert.__signature__ = Signature(
+        [Parameter(f"old_{name}", Parameter.KEYWORD_ONLY, annotation=each[0]) for name, each in moves.items()]
+    )
+    move = Migration(1, "Fee", convert=convert, dropped=[f"old_{name}" for name in moves])
     assert repr(arrived(place, before, after, [move, *LATER])) == repr(after)
 
 
-def test_an_upgrade_may_filter_repeat_and_copy_items():
-    def upgrade(fee):
-        line = fee["x"][1]
-        return {"x": [line, line, {**line, "n": 2}, deepcopy(line)]}
+def test_a_conversion_may_filter_repeat_and_copy_items():
+    def convert(x: list[LINE]):
+        return {"x": [x[1], x[1], x[1].model_copy(update={"n": 2}), deepcopy(x[1])]}
 
     fee, fields = model(x=list[LINE]), {"note": Decimal(25)}
     before = fee(x=[LINE(n=0, fee=Money(1)), LINE(n=1, fee=Money(5), **fields)])
     after = fee(x=[LINE(n=n, fee=Money(500), **fields) for n in (1, 1, 2, 1)])
-    assert repr(arrived("row", before, after, [Migration(1, "Fee", upgrade=upgrade), *LATER])) == repr(after)
+    assert repr(arrived("row", before, after, [Migration(1, "Fee", convert=convert), *LATER])) == repr(after)
 
 
-def test_an_upgrade_s_output_may_equal_its_input():
-    change = Migration(1, "Fee", upgrade=lambda fee: {"x": fee["x"] * 86_400, "y": fee["y"].upper()})
+def test_a_conversion_s_output_may_equal_its_input():
+    def convert(x: int, y: str):
+        return {"x": x * 86_400, "y": y.upper()}
+
     after = model(x=timedelta, y=STATE)(x=0, y=STATE.PAID)
-    assert arrived("row", model(x=int, y=str)(x=0, y="PAID"), after, [change]) == after
+    assert arrived("row", model(x=int, y=str)(x=0, y="PAID"), after, [Migration(1, "Fee", convert=convert)]) == after
 
 
 def test_an_http_caller_s_spelling_is_upgraded_or_refused():
@@ -147,9 +156,9 @@ def test_an_event_s_stamp_lacks_the_defaults_of_excluded_fields():
 
 def test_two_apps_do_not_both_upgrade_a_class_that_they_share():
     first = version(("x", int))
-    new = version(("x", int), options={"migrations": [Migration(1, "Row", upgrade=times_100)]})
+    new = version(("x", int), options={"migrations": [Migration(1, "Row", convert=times_100)]})
     mail = App("mail")
-    next_mail = App("mail", migrations=[Migration(1, "Row", upgrade=lambda row: {**row, "x": row["x"] * 100})])
+    next_mail = App("mail", migrations=[Migration(1, "Row", convert=partial(times_100))])
     job, _ = mail.job(first.job.function), next_mail.job(new.job.function)
     with mail.test(together=[first.app]) as test:
         job.using(after=HOUR).start_sync(first.row(1, 5))
@@ -182,7 +191,7 @@ def test_a_class_inside_any_is_upgraded(place):
 
 @pytest.mark.parametrize("holding", [data(x=Any), lambda x: {"x": x}])
 def test_a_reply_is_outdated_only_if_a_migrated_class_is_inside_its_any(holding, caplog):
-    for inner, migration in ({"x": 5}, MONEY_CENTS[0]), (Money(5), Migration(1, "Coin", upgrade=times_100)):
+    for inner, migration in ({"x": 5}, MONEY_CENTS[0]), (Money(5), Migration(1, "Coin", convert=times_100)):
         assert arrived("reply", holding(inner), holding(inner), [migration]) == holding({"x": 5})
     for inner in Money(5), [Coin(5)], LINE(n=1, fee=Money(5)):
         with pytest.raises(Refuse, match="result_outdated"):
@@ -203,16 +212,6 @@ def test_a_reply_that_may_be_a_dict_or_a_migrated_class_is_outdated():
     assert arrived("reply", fee(x={"y": 5}), fee(x={}), MONEY_CENTS).x == {"y": 5}
     with pytest.raises(Refuse, match="result_outdated"):
         arrived("reply", fee(x={"x": 5}), fee(x={}), MONEY_CENTS)
-
-
-@pytest.mark.parametrize("place", ["row", "job"])
-def test_a_member_becomes_its_name_if_an_upgrade_makes_text_of_it_and_else_its_value(place):
-    def upgrade(fee):
-        return {**fee, "a": str(fee["a"]), "b": [each.upper() for each in fee["b"]], "d": str(fee["d"])}
-
-    before = model(a=Color, b=list[Color], c=Color, d=STATE)(a="red", b=["red"], c="red", d=STATE.PAID)
-    after = model(a=str, b=list[str], c=str, d=SETTLED)(a="RED", b=["RED"], c="red", d=SETTLED.SETTLED)
-    assert arrived(place, before, after, [Migration(1, "Fee", upgrade=upgrade), *LATER]) == after
 
 
 @pytest.mark.parametrize("place", ["job", "run"])

@@ -45,7 +45,7 @@ def summed(rows, field):
 
 def sales(*, migrations=0, has_totals=True, is_replicated=False, version=1):
     steps = [Migration(1 + each, "Order", convert=doubled, changes=["units"]) for each in range(migrations)]
-    app = App("sales", edition=2027, migrations=steps, schema_version=version)
+    app = App("sales", migrations=steps, schema_version=version)
     customers = app.table(Customer, expires="until")
     orders = app.table(
         Order,

@@ -34,7 +34,7 @@ class Seat:
 
 
 def theatre():
-    app = App("theatre", edition=2027)
+    app = App("theatre")
     seats = app.table(Seat)
     by_row = seats.index("row", totals=["cents"])
 

@@ -37,7 +37,7 @@ class Order:
 
 
 def shop(*fields, **options):
-    app = App("shop", edition=2027)
+    app = App("shop")
     orders = app.table(Order)
     index = orders.index(*fields, **options)
     work = []
@@ -193,7 +193,7 @@ def test_a_command_sums_an_amount_that_validation_has_yet_to_convert():
 
 def test_an_unset_amount_adds_nothing():
     row = msgspec.defstruct("Row", [("id", int), ("cents", int | msgspec.UnsetType, msgspec.UNSET)])
-    app = App("shop", edition=2027)
+    app = App("shop")
     rows = app.table(row)
     whole = rows.index(totals=["cents"])
 
@@ -212,7 +212,7 @@ def test_a_query_returns_groups_of_pydantic_rows_with_converted_amounts():
         tags: list[State]
         euros: Decimal
 
-    app = App("sales", edition=2027)
+    app = App("sales")
     sales = app.table(Sale)
     by_tag = sales.index(each="tags", totals=["euros"])
 
