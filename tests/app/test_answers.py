@@ -18,17 +18,17 @@ app, shop, desk, seen = App("answers"), App("shop"), App("desk"), []
 HOUR = timedelta(hours=1)
 
 
-@app.workflow
+@app.workflow(reuse="same")
 async def fulfil(flow: Flow) -> str | None:
     return await flow.wait("approve", timeout_s=86_400)
 
 
-@app.workflow
+@app.workflow(reuse="same")
 async def chase(flow: Flow) -> None:
     await flow.do(remind)
 
 
-@app.job
+@app.job(reuse="same")
 def dun() -> None:
     seen.append("ran")
 

@@ -23,7 +23,7 @@ def test_a_task_group_s_cancellation_is_logged_once(kind, caplog):
         if not phone:
             raise Refuse("no_phone")
 
-    @app.workflow
+    @app.workflow(reuse="same")
     async def fulfil(flow: Flow, phone: str) -> None:
         try:
             async with asyncio.TaskGroup() as group:

@@ -46,7 +46,8 @@ def billing(*, partition_by=None, history=None, **options):
 
     @app.command(partition_by=partition_by)
     def plan(number: int, key: str | None, replace: bool | None = False, after_s: int = DAY_S) -> str:
-        replace = None if key is None else replace
+        if key is None and replace is False:
+            replace = None
         return renew.using(after=timedelta(seconds=after_s), key=key, replace=replace).enqueue(number)
 
     @app.command
@@ -246,14 +247,14 @@ def test_a_function_cancels_only_its_own_work(cancelled):
     def renew() -> None:
         ran.add("renew")
 
-    @app.job
+    @app.job(reuse="same")
     async def remind() -> None:
         ran.add("remind")
 
     async def charge() -> None:
         ran.add("collect")
 
-    @app.workflow
+    @app.workflow(reuse="same")
     async def collect(flow: Flow) -> None:
         await flow.do(charge)
 
@@ -262,7 +263,8 @@ def test_a_function_cancels_only_its_own_work(cancelled):
     @app.command
     def start() -> None:
         for each in functions.values():
-            each.using(key="café/7", after=timedelta(days=1)).enqueue()
+            options = {"replace": False} if each is renew else {}
+            each.using(key="café/7", after=timedelta(days=1), **options).enqueue()
 
     @app.command
     def stop() -> None:

@@ -8,6 +8,7 @@ import msgspec
 import pytest
 
 from ropewalk import App, Flow, Refuse
+from ropewalk.app import Migration
 from ropewalk.app.node.background import delivery_barrier
 from ropewalk.coordination.workflows.messages import GetRun, ListOverdue, View
 from ropewalk.errors import NotAccepted
@@ -190,9 +191,9 @@ async def test_more_waits_time_out_than_one_record_holds(world):
         assert [await run.result(timeout_s=60) for run in runs] == [None] * 20
 
 
-def release(field, **changes):
-    shop = App("shop")
-    shop.table(msgspec.defstruct("Customer", [("id", int), (field, str)]), **changes)
+def release(field, *migrations):
+    shop = App("shop", migrations=migrations)
+    shop.table(msgspec.defstruct("Customer", [("id", int), (field, str)]))
 
     @shop.workflow
     async def order(flow: Flow) -> str | None:
@@ -206,7 +207,8 @@ def release(field, **changes):
 
 
 def test_an_answer_counts_while_a_node_with_outdated_code_leads_the_journal(world, monkeypatch):
-    (old, _, _), (new, order, accept) = release("name"), release("title", renamed={"name": "title"})
+    rename = Migration(1, "Customer", renamed={"name": "title"})
+    (old, _, _), (new, order, accept) = release("name"), release("title", rename)
 
     async def main():
         shared, clock_ns = SharedMemory(), virtual_loop().now_ns

@@ -39,7 +39,8 @@ def version(library, fields, kind, runs):
         await flow.sleep(60)
         return "".join(order.prices)
 
-    function = getattr(app, kind)(fulfil if kind == "workflow" else place).using(key="k")
+    options = {} if kind == "command" else {"reuse": "same"}
+    function = getattr(app, kind)(fulfil if kind == "workflow" else place, **options).using(key="k")
 
     def send(*more, **changes):
         order = order_type(**{"seats": {*"abc"}, "path": [1, 2], "prices": {"x": 2, "y": 1}, **changes})
@@ -85,7 +86,7 @@ def test_a_retry_matches_the_checksum_of_the_bytes_that_an_earlier_release_got(l
 def test_a_cancelled_job_runs_when_a_command_enqueues_it_again_but_not_when_its_start_is_retried():
     app, sent = App("shop"), []
 
-    @app.job
+    @app.job(reuse="same")
     def remind(hours: int) -> None:
         sent.append(hours)
 

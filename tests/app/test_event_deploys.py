@@ -130,6 +130,7 @@ def test_a_backlog_on_disk_is_refused_unless_the_handler_has_another_name():
         (5, FEE, {"upgrade": times_100}, True),
     ],
 )
+@pytest.mark.usefixtures("table_options")
 def test_a_migration_reaches_the_rows_in_unread_events_or_waits(
     source_first, x, row, changes, is_refused, has_stamps
 ):
@@ -154,6 +155,7 @@ def test_a_migration_reaches_the_rows_in_unread_events_or_waits(
     run_virtual(main())
 
 
+@pytest.mark.usefixtures("table_options")
 def test_an_upgrade_converts_or_waits_for_an_event_that_would_fit_only_after_it(has_stamps):
     def to_cents(row):
         return {"id": row["id"], "cents": row["x"] * 100}
@@ -177,6 +179,7 @@ def test_an_upgrade_converts_or_waits_for_an_event_that_would_fit_only_after_it(
     run_virtual(main())
 
 
+@pytest.mark.usefixtures("table_options")
 def test_a_subscriber_that_has_missed_a_rename_and_many_events_starts():
     first, second, engine = connected(FEE, FEE(1, 5)), connected(RENAMED_FEE, RENAMED_FEE(2, 7)), MemoryEngine()
     first.shop.table(FEE)

@@ -20,7 +20,7 @@ from tests.waiting import until_sync
 def app_with(body):
     app = App("shop")
 
-    @app.workflow
+    @app.workflow(reuse="same", on_failure="compensate")
     async def order(flow: Flow) -> object:
         return await body(flow)
 
@@ -233,7 +233,7 @@ def test_a_child_is_repeated_after_its_refusal_but_not_after_a_step_that_gave_up
     async def charge() -> None:
         raise errors.pop(0)
 
-    @app.workflow
+    @app.workflow(on_failure="compensate")
     async def pay(flow: Flow, depth: int) -> None:
         await (flow.do(pay, depth - 1) if depth else flow.do(charge, tries=1))
 

@@ -10,6 +10,7 @@ from importlib import import_module
 import pytest
 
 from ropewalk import App, Flow, Refuse
+from ropewalk.app import Migration
 from ropewalk.app.state_machine.deploys.release_name import name_release
 from ropewalk.errors import Failed, Rejected
 from ropewalk.observability.error_groups import GROUPS_MAX
@@ -35,9 +36,9 @@ def look_up(key):
     return {"known": password}[key]
 
 
-def faulty_app(**table_options):
-    app = App("faulty")
-    orders = app.table(Order, **table_options)
+def faulty_app(*migrations):
+    app = App("faulty", migrations=migrations)
+    orders = app.table(Order)
 
     @app.command
     def place(id: int, key: str = "known") -> None:
@@ -70,7 +71,7 @@ def faulty_app(**table_options):
     async def refund() -> None:
         look_up("undo")
 
-    @app.workflow
+    @app.workflow(on_failure="compensate")
     async def pay(flow: Flow) -> None:
         await flow.do(charge, undo=refund, tries=1)
 
@@ -83,13 +84,13 @@ def faulty_app(**table_options):
     return app
 
 
-def broken_upgrade(row):
+def broken_conversion() -> dict:
     return look_up("migration")
 
 
 async def raise_everywhere():
     """Raise KeyError(kind) once in each kind of code, and refuse twice. Return the error groups."""
-    app, engine, newer = faulty_app(), MemoryEngine(), faulty_app(upgrade=broken_upgrade)
+    app, engine, newer = faulty_app(), MemoryEngine(), faulty_app(Migration(1, "Order", convert=broken_conversion))
     calls = ["place", 1], ["place", -1], ["place", 1, "command"], ["announce"], ["read"], ["mail", "job"]
     async with app.open(engine, clock_ns=virtual_loop().now_ns):
         for name, *arguments in (*calls, ["mail", ""], ["pay"], ["approve", "workflow"]):
@@ -170,7 +171,7 @@ def bill(user: str) -> None:
 async def mail(user: str) -> None:
     await asyncio.to_thread(fail, user)
 
-@app.workflow
+@app.workflow(on_failure="compensate")
 async def pay(flow: Flow, user: str) -> None:
     await flow.do(fail, user, tries=2)
 

@@ -94,7 +94,7 @@ def test_rows_that_a_new_hook_refuses_are_named_until_they_are_corrected():
             raise ValueError("negative")
 
     first, new = version(("x", int)), App("shop")
-    table = new.table(class_of("dataclass", "Row", {"id": int, "x": int}, hook))
+    table = new.table(class_of("dataclass", "Row", {"id": int, "x": int}, hook), derived=[])
     table.index("x")
 
     @new.command

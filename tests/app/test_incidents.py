@@ -17,7 +17,7 @@ from tests.waiting import until
 app, errors = App("tickets"), []
 
 
-@app.workflow
+@app.workflow(reuse="same")
 async def checkout(flow: Flow) -> int | None:
     async with asyncio.TaskGroup() as tasks:
         paid = tasks.create_task(flow.wait("paid", timeout_s=600))
@@ -39,7 +39,7 @@ def act(actions: list[str]) -> None:
             checkout.answer("7", name, int(value))
 
 
-@app.job
+@app.job(tries=10)
 async def charge() -> None:
     if (error := errors.pop()) is None:
         await asyncio.Event().wait()
@@ -50,9 +50,9 @@ async def refund() -> None:
     raise AssertionError("A refused step is not undone.")
 
 
-@app.workflow
+@app.workflow(on_failure="compensate")
 async def order(flow: Flow, form: str, has_undo: bool) -> None:
-    await flow.do(charge if form == "job" else charge.function, undo=refund if has_undo else None)
+    await flow.do(charge if form == "job" else charge.function, undo=refund if has_undo else None, tries=10)
 
 
 def journal(test):

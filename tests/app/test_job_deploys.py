@@ -7,6 +7,7 @@ from datetime import timedelta
 import pytest
 
 from ropewalk import App
+from ropewalk.app import Migration
 from ropewalk.app.node.preflight.jobs import job_problems
 from ropewalk.coordination.jobs import client
 from ropewalk.errors import Rejected
@@ -62,9 +63,9 @@ def test_a_start_is_refused_while_jobs_wait_that_the_code_cannot_run(tmp_path, o
 
 
 def test_a_missing_migration_is_suggested_before_giving_up_the_jobs_with_its_rows():
-    def mail(field, **migration):
-        app, row = App("mail"), make_dataclass("Address", [("id", str), (field, str)])
-        app.table(row, **migration)
+    def mail(field, *migrations):
+        app, row = App("mail", migrations=migrations), make_dataclass("Address", [("id", str), (field, str)])
+        app.table(row)
 
         def send(to: row) -> None: ...
 
@@ -75,7 +76,7 @@ def test_a_missing_migration_is_suggested_before_giving_up_the_jobs_with_its_row
         send.start_sync(row("ada", "Bath"))
         with pytest.raises(Rejected, match=r"job send wait.* If Address has changed, add its migration.* dropped="):
             test.restart(mail("city")[0])
-        test.restart(mail("city", renamed={"town": "city"})[0])
+        test.restart(mail("city", Migration(1, "Address", renamed={"town": "city"}))[0])
 
 
 def test_a_test_deploys_as_a_node_does():

@@ -131,7 +131,7 @@ def test_tries_survive_a_restart_and_the_last_exception_reaches_the_test():
 def test_a_rate_counts_for_each_value_of_per_and_higher_priorities_run_first(tmp_path):
     app, file = App("shop"), tmp_path / "calls"
 
-    @app.job(rate="1/m", per="customer")
+    @app.job(rate="1/m", per="customer", reuse="same")
     def call(customer: str, number: int) -> None:
         with file.open("a") as lines:
             lines.write(f"{customer}{number} ")

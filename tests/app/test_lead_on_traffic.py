@@ -21,7 +21,7 @@ from ropewalk.observability.rpc_metrics import RPC_COUNTS
 from ropewalk.runtime.cluster import Placement
 from ropewalk.runtime.cluster.rollout import RESUME_AFTER_S
 from ropewalk.runtime.leader_proxy import LeaderProxy
-from tests.app.test_overlapping_deploys import BALANCED_S, Instance, fleet, on_a_fleet, times_100
+from tests.app.test_overlapping_deploys import BALANCED_S, Instance, fleet, on_a_fleet
 from tests.app.test_queue_splits import split
 from tests.runtime.partition.test_leader import seconds_pass
 
@@ -30,6 +30,10 @@ __all__ = ["fleet"]
 
 def to_tenths(sold: int) -> dict:
     return {"tenths": sold * 10}
+
+
+def times_100(row):
+    return {**row, "sold": row["sold"] * 100}
 
 
 MIGRATIONS = {
@@ -196,6 +200,7 @@ async def test_without_the_option_a_web_worker_gets_no_result_in_the_form_of_ano
     assert await call_as_web_worker(old, "sell") == {"id": 0, "sold": 1}
 
 
+@pytest.mark.usefixtures("table_options")
 @on_a_fleet
 async def test_a_row_from_a_node_that_has_never_had_a_replica_gets_its_upgrade(fleet):
     fleet.partitions, fleet.placement = 1, Placement(replicas=1)

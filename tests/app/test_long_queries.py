@@ -180,8 +180,8 @@ def test_it_finishes_at_once_when_its_snapshot_is_nearly_full(monkeypatch):
 
 
 def test_a_migration_that_ends_meanwhile_applies_to_each_row_once():
-    def add_bonus(row):
-        return row | {"balance": row["balance"] + 5}
+    def add_bonus(balance: int) -> dict:
+        return {"balance": balance + 5}
 
     async def main():
         async with opened(bank(), engine=engine, rows=3 * ROWS):
@@ -194,7 +194,7 @@ def test_a_migration_that_ends_meanwhile_applies_to_each_row_once():
             assert await query == (3 * ROWS, 5)
 
     engine = MemoryEngine()
-    b = bank(migrations=[Migration(1, "Account", upgrade=add_bonus, raw=True)])
+    b = bank(migrations=[Migration(1, "Account", convert=add_bonus)])
     run_virtual(main())
     assert b.seen.runs == 2
 

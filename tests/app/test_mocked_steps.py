@@ -42,7 +42,7 @@ def ship(id: str) -> str:
     return "shipped"
 
 
-@app.workflow
+@app.workflow(reuse="same")
 async def pay(flow: Flow) -> list[str]:
     ids = []
     for cents in 500, 700:

@@ -34,19 +34,19 @@ from tests.runtime.partition.test_leader import seconds_pass
 BALANCED_S = 6
 
 
-def times_100(row):
-    return {**row, "sold": row["sold"] * 100}
+def times_100(sold: int) -> dict:
+    return {"sold": sold * 100}
 
 
-def fails_late(row):
-    assert row["id"] != 199
-    return row
+def fails_late(id: int) -> dict:
+    assert id != 199
+    return {}
 
 
 def program(change):
     """Return the first release, or one with a `change`."""
-    upgrade = {"migration": times_100, "bad row": fails_late}.get(change)
-    app = App("shop", migrations=[Migration(1, "Item", upgrade=upgrade)] if upgrade else [])
+    convert = {"migration": times_100, "bad row": fails_late}.get(change)
+    app = App("shop", migrations=[Migration(1, "Item", convert=convert)] if convert else [])
     fields = [("id", int), ("count" if change == "unfit" else "sold", int, 0)]
     row = make_dataclass("Item", fields + [("note", str, "")] * (change == "field"))
     items = app.table(row)

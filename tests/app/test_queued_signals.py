@@ -30,7 +30,7 @@ HOUR_S = 3_600
 def loans(queued=("paid", "called")):
     app = App("loans")
 
-    @app.workflow(queued=queued)
+    @app.workflow(queued=queued, reuse="same")
     async def collect(flow: Flow, count: int, pause_s: int = 0) -> list[Decimal | None]:
         amounts = []
         for _ in range(count):
@@ -39,7 +39,7 @@ def loans(queued=("paid", "called")):
             amounts.append(await flow.wait("paid", timeout_s=HOUR_S, type=Decimal))
         return amounts
 
-    @app.workflow(queued=queued)
+    @app.workflow(queued=queued, reuse="same")
     async def either(flow: Flow, count: int) -> list[int]:
         values = []
         await flow.sleep(60)
@@ -207,7 +207,7 @@ def test_a_wait_for_an_enums_member_is_listed_by_its_value():
     app = App("loans")
     signal = Enum("Signal", {"PAID": "paid"}, type=str)
 
-    @app.workflow(queued=[signal.PAID])
+    @app.workflow(queued=[signal.PAID], reuse="same")
     async def collect(flow: Flow) -> int | None:
         return await flow.wait(signal.PAID, timeout_s=HOUR_S)
 

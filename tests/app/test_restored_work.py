@@ -46,7 +46,7 @@ async def child(flow: Flow) -> None:
 
 
 @app.schedule("0 3 1 1 *")
-@app.workflow
+@app.workflow(on_failure="compensate")
 async def collect(flow: Flow) -> None:
     await flow.do(charge, "step")
     await flow.do(bill, "command step")

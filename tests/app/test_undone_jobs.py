@@ -23,7 +23,7 @@ def payments(charge):
     async def refund() -> None:
         effects.append("refund")
 
-    @app.workflow
+    @app.workflow(on_failure="compensate")
     async def order(flow: Flow) -> None:
         await flow.do(pay, undo=refund)
 

@@ -60,7 +60,8 @@ def canteen(kind, *, rule="card", details=int):
     async def charging(flow: Flow, card: str, what: details) -> int:
         return await flow.do(step, card)
 
-    function = getattr(app, kind)(name="charge", owner={"card": rule})(charging if kind == "workflow" else charge)
+    options = {"owner": {"card": rule}} | ({} if kind == "command" else {"reuse": "same"})
+    function = getattr(app, kind)(name="charge", **options)(charging if kind == "workflow" else charge)
     return SimpleNamespace(
         app=app,
         function=function,

@@ -76,7 +76,7 @@ def test_a_subclass_is_a_key_and_a_field(kind, base, value):
 def test_an_idempotency_key_is_its_text():
     app = App("keys")
 
-    @app.job
+    @app.job(reuse="same")
     def send() -> None:
         pass
 
