@@ -19,7 +19,7 @@ def anyio_backend():
 
 
 def source_app(name):
-    app = App(name, edition=2027)
+    app = App(name)
 
     @app.command
     def sell(id: str) -> None:
@@ -43,7 +43,7 @@ async def test_two_secured_sources_each_get_their_own_key_and_a_function_may_fai
         secured(source_app("kiosk").service(), tmp_path / "kiosk") as kiosk,
     ):
         shop_key, kiosk_key = [key_in(await each.key("billing", "subscriber")) for each in (shop, kiosk)]
-        billing, handled, vault = App("billing", edition=2027), [], {}
+        billing, handled, vault = App("billing"), [], {}
 
         def read_vault():
             return vault["s3cret"]
@@ -93,7 +93,7 @@ async def test_the_role_opens_the_feed_and_no_query_or_command(tmp_path):
 )
 async def test_only_a_source_without_its_own_credential_gets_the_environments_key(monkeypatch, options, sent):
     monkeypatch.setenv("ROPEWALK_API_KEY", "common")
-    app = App("billing", edition=2027)
+    app = App("billing")
     async with receiving() as source:
         source.answers = lambda _: answer(404)
 
@@ -119,7 +119,7 @@ async def test_only_a_source_without_its_own_credential_gets_the_environments_ke
     ],
 )
 def test_a_wrong_credential_is_refused_at_its_definition(options, message):
-    app = App("billing", edition=2027)
+    app = App("billing")
 
     @app.subscribe("shop", "sold", at=URL, api_key="k")
     def on_sale(id: str) -> None: ...

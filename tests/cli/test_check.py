@@ -105,7 +105,7 @@ async def test_a_server_without_the_route_does_not_pass(monkeypatch):
 
 
 def test_sources_that_would_learn_one_key_are_named(monkeypatch):
-    app = App("billing", edition=2027)
+    app = App("billing")
     for source, options in ("orders", {}), ("stock", {"ca": "ca.pem"}), ("mail", {"api_key": "own"}):
 
         @app.subscribe(source, "changed", at=f"https://{source}.example", name=source, **options)

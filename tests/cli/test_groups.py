@@ -113,7 +113,3 @@ def test_a_table_that_names_something_else_than_a_command_is_found() -> None:
         group.get_command(CONTEXT, "wrong")
 
 
-def test_a_command_with_a_new_name_works_under_the_old_one() -> None:
-    new, old = (CliRunner().invoke(main, ["clinical", name, "--help"]) for name in ("import", "load"))
-    assert (old.exit_code, old.stdout) == (0, new.stdout.replace("clinical import", "clinical load"))
-    assert completed("clinical", "lo") == []

@@ -23,7 +23,7 @@ class Invoice:
 
 
 def billing():
-    app, rates = App("billing", edition=2027), {}
+    app, rates = App("billing"), {}
     customers = app.table(Customer, private=["email"])
     customers.unique("email")
     references = {"customer": customers, "informant": customers}

@@ -84,7 +84,7 @@ async def test_an_apps_client_sends_the_login_and_keeps_it_from_errors():
 
 async def test_a_subscriber_whose_source_fails_keeps_the_password_from_its_health(monkeypatch):
     monkeypatch.setattr("ropewalk.events.subscriptions.STALLED_S", 0)
-    app = App("orders", edition=2027)
+    app = App("orders")
     async with receiving() as source:
         source.answers = lambda _: ANSWERS["missing"]
 

@@ -16,7 +16,7 @@ class Item:
 
 
 def shop():
-    app = App("shop", edition=2027)
+    app = App("shop")
     items = app.table(Item)
 
     @app.command

@@ -32,7 +32,7 @@ class Order:
 
 
 def shop(effects):
-    app = App("shop", edition=2027)
+    app = App("shop")
     orders = app.table(Order)
 
     @app.job

@@ -15,7 +15,7 @@ class Journal:
 
 def reader_of(topic, *, journal="", **options):
     """Return an app that appends each message's number to one `journal`, or else to that of its key."""
-    app = App("reader", edition=2027)
+    app = App("reader")
     journals = app.table(Journal)
 
     @app.subscribe(topic, **options)
@@ -31,7 +31,7 @@ def reader_of(topic, *, journal="", **options):
 
 def writer_to(topic, **options):
     """Return an app that publishes numbers. `account` selects the partition that does."""
-    app = with_kafka(App("writer", edition=2027), topic, **options)
+    app = with_kafka(App("writer"), topic, **options)
     journals = app.table(Journal)
 
     @app.command(partition_by="account")

@@ -6,7 +6,7 @@ from ropewalk import App
 from ropewalk.events.kafka import KafkaTopic, with_kafka
 from tests.events.kafka.apps import Journal
 
-app = with_kafka(App("relay", edition=2027), KafkaTopic(os.environ["OUTPUT"], os.environ["SERVERS"]))
+app = with_kafka(App("relay"), KafkaTopic(os.environ["OUTPUT"], os.environ["SERVERS"]))
 journals = app.table(Journal)
 
 

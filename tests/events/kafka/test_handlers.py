@@ -21,7 +21,7 @@ class Payment:
 
 
 def subscriber(key_type, value_type, *kinds, topic=TOPIC):
-    app, taken = App("billing", edition=2027), []
+    app, taken = App("billing"), []
 
     @app.subscribe(topic, *kinds)
     def take(key: key_type, value: value_type) -> None:

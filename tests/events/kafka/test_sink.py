@@ -41,7 +41,7 @@ async def has_sent_all(node):
 
 def test_an_event_is_a_cloud_event_in_binary_mode(kafka):
     topic = kafka.topic()
-    app = with_kafka(App("shop", edition=2027), topic, kinds={"paid", "closed"})
+    app = with_kafka(App("shop"), topic, kinds={"paid", "closed"})
 
     @app.command
     def pay() -> None:
@@ -103,7 +103,7 @@ def test_a_subject_keeps_its_order_across_partitions_a_split_and_an_outage(mock,
 
 def test_events_that_have_left_memory_wait_on_disk_for_kafka(mock, tmp_path):
     topic = mock.topic(8)
-    app = with_kafka(App("shop", edition=2027), topic, kinds={"small"})
+    app = with_kafka(App("shop"), topic, kinds={"small"})
 
     @app.command
     def publish(kind: str, size: int) -> None:

@@ -248,7 +248,7 @@ def test_invalid_messages_are_dead_letters_that_a_deploy_can_mend(kafka, tmp_pat
     source = f"""
 from ropewalk import App
 from ropewalk.events.kafka import KafkaTopic
-app = App("reader", edition=2027)
+app = App("reader")
 @app.subscribe(KafkaTopic({topic.name!r}, {kafka.servers!r}))
 def take(key: str, value: TYPE) -> None:
     app.publish("taken", key, value)
