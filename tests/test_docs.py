@@ -369,13 +369,6 @@ def test_the_path_of_an_apps_author_teaches_by_example_and_never_names_the_servi
     assert prose_words < 100 * len(examples), "Add an example, or move details to the reference. Don't compress."
 
 
-def test_every_app_of_the_readme_the_book_and_the_examples_has_the_edition() -> None:
-    files = [ROOT / "README.md", *book_pages()]
-    files += (ROOT / "examples").rglob("*.py")
-    definition = re.compile(r"""\bApp\(\s*["'](?:[^()]|\([^()]*\))*""")
-    apps = [(relative(file), app) for file in files for app in definition.findall(file.read_text())]
-    assert len(apps) > 20
-    assert [(file, app) for file, app in apps if "edition=2027" not in app] == []
 
 
 def test_the_generated_reference_is_fresh() -> None:

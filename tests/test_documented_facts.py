@@ -19,7 +19,7 @@ from tools.reference.pages import GENERATED
 
 ROOT = Path(__file__).parents[1]
 DOCS = ROOT / "docs"
-ON_EARLIER_RELEASES = {"upgrading.md", "earlier-releases.md", *(each.name for each in DOCS.glob("releases/*"))}
+ON_EARLIER_RELEASES = {"upgrading.md", *(each.name for each in DOCS.glob("releases/*"))}
 COMMAND_LINE = re.compile(r"(?:`|^(?:\$ )?)ropewalk ([^`|;&#\n]+)", re.MULTILINE)
 OF_A_PLUG_IN = "up library"
 KIB, MIB, GIB, DAY_S = 2**10, 2**20, 2**30, 86_400

@@ -63,7 +63,7 @@ def test_a_section_begins_with_the_default_of_the_signature(function: Callable[.
     parameters = inspect.signature(function).parameters
     for option in options_of(function):
         default, [section] = parameters[option].default, sections_of(option, PAGES[function])
-        # The function resolves None, perhaps by the edition.
+        # The function resolves None.
         if default is not None and (stated := re.match(r"Default: `([^`]+)`", section)):
             assert ast.literal_eval(stated[1]) == default, option
 

@@ -59,7 +59,6 @@ app.open(engine, together=[mail])
 - `asgi()` works only for `app`, and not for the listed apps.
 - `partitions`, `port` and `imports` apply only to `app`. So does a single URL in `link` or `mirror`.
   `work` applies to all apps, but not to a listed `Service`. The other options apply to the whole node.
-- Each app keeps its own [edition](edition.md).
 - To check a deploy, check each app, and name the others: `ropewalk schema check shop:app --together mail:app`.
 
 On the command line, list all apps: `ropewalk serve shop:app mail:app`. Each then has its name as [a path
