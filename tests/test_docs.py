@@ -369,8 +369,6 @@ def test_the_path_of_an_apps_author_teaches_by_example_and_never_names_the_servi
     assert prose_words < 100 * len(examples), "Add an example, or move details to the reference. Don't compress."
 
 
-
-
 def test_the_generated_reference_is_fresh() -> None:
     folder = ROOT / "docs" / "reference"
     written = {path.name: text for path in folder.glob("*.md") if (text := path.read_text()).startswith(GENERATED)}

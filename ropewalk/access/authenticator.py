@@ -360,7 +360,7 @@ class Authenticator(CachingGuard):
         verified = cache.get(name)
         if verified is not None and verified.until_s > time.time():
             return verified
-        return _remembered(cache, name, self._with_key_space(await self._with_grant(Verified(Caller(name)))))
+        return _remembered(cache, name, await self._with_grant(Verified(Caller(name))))
 
     async def _proxied(self, proxy: Verified, who: bytes) -> Verified:
         user = unquote(who.decode("utf-8", "replace")).strip()

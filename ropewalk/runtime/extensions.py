@@ -8,7 +8,7 @@
 A feature defines its keys itself, so `Service` needs no field for it. The keys in this module are the hooks: those
 that the node, its server or other features read.
 
-Promise:    a key that was a field of `Service` in 0.2.0 has that field's value, whichever of the two was set.
+Promise:    a key that is also a field of `Service` has that field's value, whichever of the two was set.
 Checked by: tests/runtime/test_extensions.py
 """
 
@@ -25,11 +25,8 @@ from ropewalk.runtime.service import Companion, Service
 
 T = TypeVar("T")
 
-_FIELDS: Final = frozenset({"sagas", "workflows", "plan", "read_decided", "served", "site", "at_site", "note_backup"})
-"""The extension keys that are stored in `Service` fields of the same name.
-
-Earlier releases set them with `msgspec.structs.replace`, which accepts only real fields.
-"""
+_FIELDS: Final = frozenset({"sagas", "plan"})
+"""The extension keys that are stored in `Service` fields of the same name, since the constructor takes them."""
 
 
 class Extension(NamedTuple):

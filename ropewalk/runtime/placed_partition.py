@@ -228,7 +228,7 @@ class PlacedPartition:
     if not TYPE_CHECKING:
 
         def __getattr__(self, name: str) -> Any:
-            # Programs for earlier releases, in which every node had every replica, use it as a `LocalPartition`.
+            # `Node.replicas` and the RPC server use it as a `LocalPartition`, which it is while it has a replica.
             if self.local is None:
                 raise NoReplica(f"This node has no replica of {self.log_name}, so no `{name}`. Ask one that has.")
             return getattr(self.local, name)

@@ -16,6 +16,7 @@ from ropewalk.net.gossip.udp import gossiping
 from ropewalk.replication.caches.edge_node import open_edge, open_proxy
 from ropewalk.replication.caches.limits import PERIOD_S
 from ropewalk.replication.caches.service import with_edges
+from ropewalk.runtime.extensions import SERVERS
 from ropewalk.storage.caches.urls import open_cache
 from tests import patient_httpx as httpx
 from tests.access.secured import Secured, access_folder, bearer, problem, running, secured, trusting
@@ -28,7 +29,7 @@ async def shop_with_edge(folder: Path) -> AsyncIterator[tuple[Secured, str]]:
     service = with_edges(books(), CACHED)
     async with (
         secured(service, folder) as shop,
-        service.served["gossip"](shop.node),
+        SERVERS.of(service)["gossip"](shop.node),
         open_cache("memory:") as cache,
         open_edge(shop.url, cache, access=AccessFolder(folder / "edge")) as edge,
     ):
@@ -163,7 +164,7 @@ def test_a_proxy_without_access_passes_on_each_refusal(tmp_path: Path) -> None:
 def test_gossip_needs_the_group_key_and_follows_its_rotation(tmp_path: Path) -> None:
     async def run() -> None:
         service = with_edges(books(), CACHED)
-        async with secured(service, tmp_path) as shop, service.served["gossip"](shop.node):
+        async with secured(service, tmp_path) as shop, SERVERS.of(service)["gossip"](shop.node):
             old, new = (tmp_path / "node" / "group.key").read_text(), f"{secrets.token_hex(32)}\n"
             seed = [urlsplit(shop.url).netloc]
             rewrite(tmp_path / "edge" / "group.key", new + old)

@@ -7,11 +7,10 @@ import pytest
 
 from ropewalk import Service
 from ropewalk.coordination.sagas.service import SAGAS
-from ropewalk.coordination.workflows.service import WORKFLOWS
 from ropewalk.errors import Rejected
 from ropewalk.http.application import METRICS
 from ropewalk.runtime import Companion, ExtensionKey, extend
-from ropewalk.runtime.extensions import AT_SITE, NOTE_BACKUP, PLAN, READ_DECIDED, SERVERS, SITE
+from ropewalk.runtime.extensions import PLAN
 from tests.runtime.counter import Command, apply
 
 PLAIN = Service.keyed("counters", commands=Command, value=int, apply=apply)
@@ -33,20 +32,8 @@ def test_operations_and_companions_follow_the_services_own() -> None:
     assert [each.name for each in service.together()] == ["counters", "first", "second"]
 
 
-@pytest.mark.parametrize(
-    ("field", "key"),
-    [
-        ("sagas", SAGAS),
-        ("workflows", WORKFLOWS),
-        ("plan", PLAN),
-        ("read_decided", READ_DECIDED),
-        ("served", SERVERS),
-        ("site", SITE),
-        ("at_site", AT_SITE),
-        ("note_backup", NOTE_BACKUP),
-    ],
-)
-def test_a_field_of_0_2_0_and_its_key_are_one_value(field: str, key: ExtensionKey[Any]) -> None:
+@pytest.mark.parametrize(("field", "key"), [("sagas", SAGAS), ("plan", PLAN)])
+def test_a_field_and_its_key_are_one_value(field: str, key: ExtensionKey[Any]) -> None:
     extended = extend(PLAIN, key.to(min))
     assert getattr(extended, field) is min
     assert key.of(msgspec.structs.replace(extended, **{field: max})) is max

@@ -86,7 +86,7 @@ def test_an_idle_job_takes_one_record_to_start_and_one_to_end(is_split) -> None:
 def test_a_job_that_a_command_enqueues_is_leased_with_its_message() -> None:
     app = App("post")
 
-    @app.job
+    @app.job(reuse="same")
     async def send() -> None:
         pass
 

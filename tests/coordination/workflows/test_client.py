@@ -527,7 +527,7 @@ def test_functions_that_can_be_no_workflows_are_refused() -> None:
         ([order, _named("order")], "Two workflows are named 'order'"),
     ):
         if why is None:
-            assert with_workflows(SHOP, *dict.fromkeys(functions)).workflows
+            assert WORKFLOWS.of(with_workflows(SHOP, *dict.fromkeys(functions)))
         else:
             with pytest.raises(Rejected, match=why):
                 with_workflows(SHOP, *functions)

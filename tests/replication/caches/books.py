@@ -12,6 +12,7 @@ from ropewalk.http.router import Router
 from ropewalk.http.server import serving
 from ropewalk.replication.caches.changes import Cached
 from ropewalk.replication.caches.service import with_edges
+from ropewalk.runtime.extensions import SERVERS
 from ropewalk.storage.engine import Engine
 from tests import patient_httpx as httpx
 
@@ -94,7 +95,7 @@ async def open_shop(
     async with (
         open_node(served, engine or open_engine("memory:")) as node,
         serving(node, port=port) as url,
-        served.served["gossip"](node),
+        SERVERS.of(served)["gossip"](node),
         httpx.AsyncClient(timeout=30.0) as http,
     ):
         yield Shop(url, http)

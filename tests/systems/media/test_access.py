@@ -18,6 +18,7 @@ import pytest
 
 from ropewalk.access import AccessFolder, is_valid_link, sign_link
 from ropewalk.errors import Rejected
+from ropewalk.runtime.extensions import SERVERS
 from ropewalk.systems.media.edges import open_media_edge
 from ropewalk.systems.media.service import media_with
 from ropewalk.systems.media.store import Store
@@ -38,7 +39,7 @@ pytestmark = pytest.mark.usefixtures("unpaced")
 async def publisher_in(folder: Path) -> AsyncIterator[Secured]:
     """Run a publisher with the titles holiday and wedding, each with one segment."""
     service = media_with(Store(folder / "blobs"))
-    async with secured(service, folder / "acc") as media, service.served["gossip"](media.node):
+    async with secured(service, folder / "acc") as media, SERVERS.of(service)["gossip"](media.node):
         for title, content in (("holiday", SEGMENT), ("wedding", b"private")):
             for name, body in (("0.ts", content), ("index.m3u8", LIST)):
                 (await media.http.put(f"/{title}/{name}", content=body, headers=media.admin)).raise_for_status()

@@ -12,6 +12,7 @@ import pytest
 
 from ropewalk.http.server import serving
 from ropewalk.net.resilience.retries import RetryPolicy
+from ropewalk.runtime.extensions import SERVERS
 from ropewalk.runtime.node import open_node
 from ropewalk.storage.sqlite import SqliteEngine
 from ropewalk.systems.media import publish_routes
@@ -33,7 +34,7 @@ async def open_publisher(folder: Path) -> AsyncIterator[httpx.AsyncClient]:
     async with (
         open_node(service, SqliteEngine(folder)) as node,
         serving(node, port=0) as url,
-        service.served["gossip"](node),
+        SERVERS.of(service)["gossip"](node),
         httpx.AsyncClient(base_url=url, timeout=60) as client,
     ):
         yield client
