@@ -17,6 +17,7 @@ import msgspec
 
 from ropewalk.console.messages import Seen, SeenNode
 from ropewalk.core.attention import AttentionEntry, distinct_entries
+from ropewalk.core.release_skew import UNREPORTED_RELEASE
 
 SLOT_S: Final = 5
 """The number of seconds that one chart point covers."""
@@ -93,6 +94,8 @@ class NodeNote(msgspec.Struct, frozen=True):
     """The entries behind `warnings`. Releases up to 0.4.0 send only the texts."""
     notices: Sequence[AttentionEntry] = ()
     """The entries that are shown, but need no attention."""
+    release: str = UNREPORTED_RELEASE
+    """Its release of Ropewalk. It is empty if the node has been silent since this one started."""
 
 
 def merge_worker_notes(notes: Sequence[NodeNote]) -> list[NodeNote]:

@@ -22,6 +22,7 @@ import msgspec
 from ropewalk.console.cluster import SLOT_S, SLOTS, NodeNote, PartitionNote, Picture, changes_of, merge_worker_notes
 from ropewalk.console.limits import GONE_S, SILENT_S
 from ropewalk.console.messages import GetSeen, Seen, Tell
+from ropewalk.core.release_skew import RELEASE
 from ropewalk.errors import RopewalkError
 from ropewalk.host.system import now_ns
 from ropewalk.host.tasks import open_tasks
@@ -177,6 +178,7 @@ class Monitor:
             node="" if worker is None else self._cluster.node_name,
             workers=1 if worker is None else worker.count,
             contention=contention_samples(),
+            release=RELEASE,
         )
 
     async def gather(self, topic: str, question: bytes) -> Sequence[bytes]:
@@ -237,7 +239,7 @@ class Monitor:
                 seen = await ask_as(self._own, GetSeen(), Seen, level=ANY_STALENESS)
             for name, node in seen.nodes.items():
                 silent_s = (self._clock_ns() - node.silent_ns) / 10**9 if node.silent_ns else 0.0
-                heard_s, note = self._heard.get(name, (now_s, NodeNote(name, node.url, node.is_drained)))
+                heard_s, note = self._heard.get(name, (now_s, NodeNote(name, node.url, node.is_drained, release="")))
                 if name not in self._heard and silent_s < GONE_S:
                     self._heard[name] = now_s - silent_s, note
                 elif silent_s and heard_s < now_s:

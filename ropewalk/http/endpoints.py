@@ -32,7 +32,7 @@ from ropewalk.errors import Rejected, RopewalkError
 from ropewalk.http.authorization import VERIFIED, check_owner, count_batch, is_built_in
 from ropewalk.http.json_bodies import body_decoder
 from ropewalk.http.long_polls import while_caller_waits
-from ropewalk.http.problems import not_found
+from ropewalk.http.problems import check_worker_release, not_found
 from ropewalk.http.request_coalescing import CoalescingRule
 from ropewalk.http.requests import (
     ENDS,
@@ -56,6 +56,7 @@ from ropewalk.runtime.operations import (
     PRIORITY_PARAMETER,
     SEEN_PARAMETER,
     TOKEN_PARAMETER,
+    WORKER_RELEASE,
     WRITE_PARAMETERS,
     Operation,
     Parameter,
@@ -183,8 +184,12 @@ def operation_of(offer: Endpoint[Any, Any], *, body: object = None) -> Operation
     owner_fields = _owner_fields(offer)
     names_owner = bool(offer.owner) and IN_HANDLER not in offer.owner.values()
     is_users = not (is_built_in(offer.body) and is_built_in(offer.give))
+    is_for_workers = offer.needs == "work"
 
     async def handle(service: ServiceHandle, http: HttpRequest) -> Response:
+        # A worker in another language has no release. The API's compatibility covers it.
+        if is_for_workers and (release := http.headers.get(WORKER_RELEASE)):
+            check_worker_release(release)
         caller: Caller | None = http.scope.get(VERIFIED)
         body = await (read if caller is None else read_verified)(http)
         if caller is not None:

@@ -19,6 +19,7 @@ import msgspec
 from starlette.responses import Response
 
 from ropewalk.core.refusals import Refused
+from ropewalk.core.release_skew import skew_problem
 from ropewalk.errors import Failed, NotAccepted, OutcomeUnknown, Rejected, RopewalkError, Unseen, sentence
 from ropewalk.http.responses import whole_response
 
@@ -135,6 +136,12 @@ def no_such_path(path: str, hint: str) -> Problem:
 def bad_request(detail: str) -> Problem:
     """Return a 400 problem, for a request that can't be parsed."""
     return Problem(HTTPStatus.BAD_REQUEST, "bad_request", detail)
+
+
+def check_worker_release(release: str) -> None:
+    """Raise a 409 problem if a worker's release of Ropewalk is too far from this node's."""
+    if problem := skew_problem(release, "the worker", "the node"):
+        raise Problem(HTTPStatus.CONFLICT, "release_skew", problem)
 
 
 def _response(

@@ -31,6 +31,8 @@ IDEMPOTENCY_KEY: Final = "Idempotency-Key"
 DEADLINE: Final = HEADER
 PRIORITY: Final = "Ropewalk-Priority"
 TOKEN: Final = "Ropewalk-Token"
+WORKER_RELEASE: Final = "Ropewalk-Release"
+"""The header in which a worker reports its release of Ropewalk."""
 STAMP: Final = "Ropewalk-Stamp"
 
 

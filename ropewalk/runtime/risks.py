@@ -15,6 +15,7 @@ import msgspec
 
 from ropewalk.host.liveness import has_liveness_check
 from ropewalk.runtime.cluster import Cluster
+from ropewalk.runtime.cluster.release_gate import RISKS_TOPIC
 from ropewalk.runtime.extensions import ExtensionKey
 from ropewalk.runtime.service import Service
 from ropewalk.storage.engine import Engine
@@ -22,8 +23,6 @@ from ropewalk.storage.memory import MemoryEngine
 
 if TYPE_CHECKING:
     from ropewalk.net.security.access_folder import AccessFolder
-
-_TOPIC: Final = "risks"
 
 _PUBLIC_ROLES: Final = frozenset({"guest", "monitor"})
 """The roles that read nothing private, and change nothing."""
@@ -68,12 +67,12 @@ def report_risks(
         ]
         return msgspec.msgpack.encode(Risks(risks, [cluster.node_name]))
 
-    cluster.note(_TOPIC, answer)
+    cluster.note(RISKS_TOPIC, answer)
 
 
 async def collect_risks(cluster: Cluster) -> Risks:
     """Return the risks of all nodes. One that several nodes share is listed once."""
-    answers = [msgspec.msgpack.decode(each, type=Risks) for each in await cluster.notes(_TOPIC, b"")]
+    answers = [msgspec.msgpack.decode(each, type=Risks) for each in await cluster.notes(RISKS_TOPIC, b"")]
     nodes_with: dict[Risk, set[str]] = defaultdict(set)
     for answer in answers:
         for risk in answer.risks:
@@ -83,9 +82,9 @@ async def collect_risks(cluster: Cluster) -> Risks:
     if unchecked := known - checked:
         risk = Risk(
             "unchecked",
-            "Some nodes were not checked: they don't answer, or run a release of Ropewalk that can't report this.",
+            "Some nodes were not checked: they don't answer.",
             "They may have any other problem.",
-            "Start or upgrade them, and check again.",
+            "Start them, and check again.",
         )
         nodes_with[risk] = unchecked
     risks = [msgspec.structs.replace(risk, nodes=tuple(sorted(nodes))) for risk, nodes in nodes_with.items()]

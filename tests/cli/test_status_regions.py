@@ -112,3 +112,9 @@ def test_status_says_which_nodes_run_compiled_and_why_others_do_not(monkeypatch:
         "Build of b: plain Python (ROPEWALK_COMPILED=0).",
         "Build of c: plain Python (an earlier release).",
     ]
+
+
+def test_status_names_the_nodes_of_each_release(monkeypatch):
+    new, old = member("a", "", SERVERS) | {"release": "0.10"}, member("b", "") | {"release": "0.9"}
+    assert status(monkeypatch, new).endswith("\nRelease: Ropewalk 0.10.\n")
+    assert status(monkeypatch, new, old).endswith("\nRelease of a: Ropewalk 0.10.\nRelease of b: Ropewalk 0.9.\n")

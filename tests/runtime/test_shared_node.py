@@ -67,6 +67,20 @@ def test_a_newer_worker_with_other_code_takes_the_lead(tmp_path, caplog):
     assert "with newer code" in caplog.text
 
 
+def test_a_worker_neither_follows_nor_replaces_a_leader_of_a_distant_release(tmp_path, monkeypatch):
+    async def main():
+        url = f"sqlite:{tmp_path}"
+        monkeypatch.setattr("ropewalk.runtime.shared_node.RELEASE", "0.2")
+        async with open_shared_node(counters(), url) as old:
+            monkeypatch.undo()
+            for service in counters(), counters(factor=10):
+                with pytest.raises(Rejected, match=r"runs 0\.2, .* Upgrade process \d+ to"):
+                    await open_shared_node(service, url, wait_s=0).__aenter__()
+            assert old.leads
+
+    asyncio.run(main())
+
+
 def test_another_program_shares_the_folder_only_if_it_has_the_same_code(tmp_path, monkeypatch):
     async def main():
         url = f"sqlite:{tmp_path}"

@@ -59,6 +59,7 @@ class _Member(TypedDict):
     emptied: NotRequired[bool]
     compiled: NotRequired[bool]
     why_uncompiled: NotRequired[str]
+    release: NotRequired[str]
 
 
 class _Verified(TypedDict):
@@ -126,7 +127,7 @@ def status(*, has_rows: bool, check: bool, ignored: Sequence[str], url: str, as_
     """Show the nodes of a cluster, who leads each partition, and how far replicas are behind.
 
     If nodes have different partitions, it also shows where the replicas are, and which are moving. It says
-    whether the nodes run compiled or as plain Python.
+    which release of Ropewalk the nodes run, and whether compiled or as plain Python.
 
     Nodes that have stopped answering are listed for an hour. Warnings follow, for example why a partition is down,
     or that a function keeps raising. With --check, a warning, a silent node or a partition without a leader makes
@@ -371,7 +372,7 @@ def _print(found: _Cluster, *, as_json: bool, has_rows: bool = False) -> None:
     else:
         titles = _TITLES | ({"home": "home"} if homes else {})
         print_table(titles | ({"nodes": "replicas on"} if is_spread else {}) | (_COPIES if regions else {}), rows)
-    for line in _builds(members):
+    for line in (*_releases(members), *_builds(members)):
         say(line)
     for line in _replica_warnings(found) if is_spread else ():
         say(line)
@@ -411,6 +412,17 @@ def _unled(found: _Cluster) -> Mapping[str, Sequence[str]]:
 def _stopped_count(member: _Member) -> Iterator[str]:
     if count := sum(each.get("has_ended", False) for each in member["partitions"]):
         yield f"{count} of {len(member['partitions'])} replicas STOPPED"
+
+
+def _releases(members: Sequence[_Member]) -> Iterator[str]:
+    """Yield a line for each release of Ropewalk. A node of 0.9 passes on none."""
+    names: dict[str, list[str]] = {}
+    for member in members:
+        if "release" in member:
+            names.setdefault(member["release"], []).append(member["name"])
+    for release, nodes in names.items():
+        subject = "Release" if len(nodes) == len(members) else f"Release of {', '.join(nodes)}"
+        yield f"{subject}: Ropewalk {release}."
 
 
 def _builds(members: Sequence[_Member]) -> Iterator[str]:

@@ -34,17 +34,21 @@ class NodeView(msgspec.Struct, frozen=True):
     adding: Sequence[str] = ()
     surplus: Sequence[str] = ()
     is_emptied: bool = False
+    release: str = ""
 
 
 async def show(desk: Desk, _: Asked) -> Shown:
     """Return the page that lists all nodes."""
     picture = await desk.watch.look()
     leads, behind = _counts(picture)
+    # Only the membership can tell release 0.9 from earlier ones.
+    releases = {each.node or each.name: each.release for each in desk.cluster.known_members}
     views = [
         NodeView(
             node.name, node.url, node.silent_s, node.is_drained, leads.get(node.name, 0), len(node.partitions),
             behind.get(node.name, 0), node.disk_bytes, node.disk_free, in_the_way(picture, node.name),
             node.region, () if node.silent_s else node.warnings, node.adding, node.surplus, node.is_emptied,
+            releases.get(node.node or node.name, node.release),
         )
         for node in picture.nodes
     ]  # fmt: skip
@@ -75,7 +79,8 @@ def _row(view: NodeView, node: NodeNote, picture: Picture) -> Sequence[Child]:
     disk = f"{size(view.disk_free)} of {size(view.disk_bytes)}" if view.disk_bytes else DASH
     region = [el("small", view.region)] if view.region else []
     url = [el("small", el("a", view.url, href=f"{view.url}/console"))] if view.url else []
-    name = joined([view.name, *region, *url])
+    release = [el("small", f"Ropewalk {view.release}")] if view.release else []
+    name = joined([view.name, *region, *release, *url])
     can_drain = len(picture.nodes) > 1 and not view.silent_s
     act = None
     if can_drain and view.is_drained:

@@ -27,10 +27,12 @@ from ropewalk.coordination.jobs.schedules import SCHEDULES, Schedule
 from ropewalk.core.limits import DEADLINE_DEFAULT_S, DEADLINE_MAX_S
 from ropewalk.core.machine import NO_ID
 from ropewalk.core.partitioning import log_name
+from ropewalk.core.release_skew import EARLY_RELEASE
 from ropewalk.errors import NotAccepted, OutcomeUnknown
 from ropewalk.host.tasks import open_tasks
 from ropewalk.http.companions import companion_of
 from ropewalk.http.endpoints import CallOptions
+from ropewalk.http.problems import check_worker_release
 from ropewalk.http.router import Router
 from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority
 from ropewalk.observability.traces import local_headers, told_headers, traces_all
@@ -45,6 +47,9 @@ SUFFIX: Final = "-jobs"
 
 _CATCH_UP_S: Final = 0.1
 """How long a follower delays leased jobs to learn their traces."""
+
+_FORM_OF_09: Final = 12
+"""The `Poll.reads` of release 0.9. Its workers and earlier ones report their release in no other way."""
 
 
 class AwaitJobs(msgspec.Struct, frozen=True):
@@ -149,14 +154,16 @@ async def may_be_paused(node: ServiceHandle, queue: str) -> bool:
     return any(each.name == queue and each.is_paused for each in queues)
 
 
-def check_not_copy(node: ServiceHandle) -> None:
-    """Raise NotAccepted for a worker's poll if the node serves a copy of the data."""
+def check_poll(node: ServiceHandle, poll: Poll) -> None:
+    """Raise Problem if a worker is too old, and NotAccepted if the node serves a copy of the data."""
+    if 0 < poll.reads < _FORM_OF_09:
+        check_worker_release(EARLY_RELEASE)
     if isinstance(node, Node) and node.cluster.is_copy:
         raise NotAccepted("This node runs with --copy, so it gives no jobs to workers.", retry_after_s=5.0)
 
 
 async def _poll(node: ServiceHandle, poll: Poll, terms: CallOptions) -> Polled:
-    check_not_copy(node)
+    check_poll(node, poll)
     # Under overload, finishing jobs and keeping leases comes before taking new work.
     reply = await submit(node, poll, deadline_s=terms.left_s, priority=Priority.CRITICAL)
     polled = cast(Polled, reply)

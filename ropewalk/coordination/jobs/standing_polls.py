@@ -19,7 +19,7 @@ from typing import Annotated, Final, NamedTuple, cast
 import msgspec
 from msgspec.structs import replace
 
-from ropewalk.coordination.jobs.client import WORKER_ROUTER, check_not_copy, router_of, submit, with_traces
+from ropewalk.coordination.jobs.client import WORKER_ROUTER, check_poll, router_of, submit, with_traces
 from ropewalk.coordination.jobs.limits import STANDING_POLL_MAX_S, WORKERS_MAX
 from ropewalk.coordination.jobs.machine import JobMachine
 from ropewalk.coordination.jobs.messages import LeasedJob, Moved, Poll, Polled
@@ -140,8 +140,8 @@ class _IdleWorkers:
 
 
 async def _stand(node: ServiceHandle, standing: StandingPoll, terms: CallOptions) -> StandingReply:
-    check_not_copy(node)
     poll = standing.poll
+    check_poll(node, poll)
     if not (poll.worker and poll.number) or poll.holding or poll.results or poll.is_leaving:
         raise Rejected("A standing poll needs `worker` and `number`, and can only lease jobs. Use POST /job-leases.")
     received_s = asyncio.get_running_loop().time()

@@ -16,6 +16,7 @@ detection.
     balancer            evening out leadership, and draining
     home_regions        the region that should lead each partition
     fast_failover       whether a home region can be lost without a NATS election
+    release_gate        which releases of Ropewalk may be members
     upgrades            who may lead during a rolling update
     log_placement       choosing the servers that lead each log, with `region_distances`
     replica_mover       adding and dropping replicas, so that each partition is on three nodes

@@ -93,12 +93,12 @@ class ClusterRpc:
         """Return the JSON description of each node that responds within `wait_s`."""
         return await self._connected().gather(_EVERYBODY, b"", wait_s=wait_s)
 
-    async def notes(self, about: str, question: bytes) -> Sequence[bytes]:
+    async def notes(self, about: str, question: bytes, *, wait_s: float = GATHER_S) -> Sequence[bytes]:
         """Query all processes on the topic `about`, and return their non-empty responses."""
         if self.transport is None:
             return [self.note_handlers[about](question)] if about in self.note_handlers else []
         asked = msgspec.msgpack.encode((about, question))
-        return [each for each in await self.transport.gather(_NOTES, asked, wait_s=GATHER_S) if each]
+        return [each for each in await self.transport.gather(_NOTES, asked, wait_s=wait_s) if each]
 
     async def look_for_namesakes(self) -> None:
         """Log an error if another process has the same name.

@@ -250,3 +250,22 @@ def test_a_worker_finds_the_leader_among_followers_and_nodes_without_the_route()
             await until(starts_at_once, every_s=0.3)
 
     asyncio.run(main())
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize(
+    ("patched", "value", "remedy"),
+    [
+        ("ropewalk.http.clients.client.RELEASE", "0.2", "Upgrade the worker to"),
+        ("ropewalk.http.clients.client.RELEASE", "0.99", "Upgrade the node to 0.99"),
+        ("ropewalk.coordination.jobs.worker.ACTIVATION_FORM", 11, "the worker runs 0.8 or earlier"),
+    ],
+)
+async def test_a_worker_of_a_distant_release_is_refused_and_leases_nothing(monkeypatch, patched, value, remedy):
+    monkeypatch.setattr(patched, value)
+    async with node_with(kind(echo), works=False) as node, serving(node, port=0) as url:
+        await submit(node, mail("a"))
+        with pytest.raises(Rejected, match=remedy):
+            async with running_jobs(url, [kind(echo)]):
+                await asyncio.Event().wait()
+        assert not (await read(node, GetJob("a"), JobView)).attempts

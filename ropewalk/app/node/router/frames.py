@@ -20,6 +20,7 @@ import msgspec
 
 from ropewalk.app.database.key_placement.routing import RoutingRule
 from ropewalk.core.partitioning import Partitioning
+from ropewalk.core.release_skew import RELEASE, UNREPORTED_RELEASE
 from ropewalk.errors import RopewalkError
 from ropewalk.http.problems import problem_response
 from ropewalk.http.protocol.request_cycle import STATUS_LINES
@@ -92,6 +93,7 @@ class ToNode(msgspec.Struct, array_like=True):
     requests: list[RoutedRequest]
     signals: list[Signal]
     is_closing: bool
+    release: str = UNREPORTED_RELEASE
 
 
 class Output(msgspec.Struct, array_like=True, gc=False):
@@ -119,6 +121,7 @@ class ProcessStatus(msgspec.Struct, frozen=True, array_like=True):
     workers: int = 1
     is_closing: bool = False
     refusal: str = ""
+    release: str = UNREPORTED_RELEASE
 
 
 class ToRouter(msgspec.Struct, array_like=True):
@@ -137,7 +140,7 @@ def encode_frame(message: ToNode | ToRouter) -> bytes:
 def encode_batch(count: int, requests: bytearray, signals: list[Signal], *, is_closing: bool) -> bytes:
     """Return the frame of a `ToNode` whose requests are already encoded."""
     listed: Any = msgspec.Raw(_ARRAY_16 + count.to_bytes(2) + requests)
-    return encode_frame(ToNode(listed, signals, is_closing))
+    return encode_frame(ToNode(listed, signals, is_closing, RELEASE))
 
 
 def take_frame(buffer: bytearray) -> bytearray | None:

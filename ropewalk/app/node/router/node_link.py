@@ -26,6 +26,7 @@ from ropewalk.app.node.router.frames import (
     ToNode,
     ToRouter,
 )
+from ropewalk.core.release_skew import RELEASE, skew_problem
 from ropewalk.errors import NotAccepted
 from ropewalk.http.authorization import CERTIFICATE, RECEIVED
 from ropewalk.http.long_polls import LONG_POLLS, LongPolls
@@ -100,12 +101,14 @@ class RouterLink(asyncio.Protocol):
 
     def _handle(self, message: ToNode) -> None:
         routes, add, exchanges = self.owner.direct_routes, self.owner.commands.add, self.exchanges
+        refusal = "" if message.release == RELEASE else skew_problem(message.release, "the router", "the node")
+        if self._closing_ticks > _CLOSING_TICKS:
+            refusal = "This node takes no more requests from the router. Retry."
         for each in message.requests:
             exchange = exchanges[each.number] = _Exchange(self, each, ClientConnection())
             route, named = routes.get((each.method, each.path)), dict(each.headers)
-            if self._closing_ticks > _CLOSING_TICKS:
-                error = NotAccepted("This node takes no more requests from the router. Retry.")
-                exchange.end(KEEP_ALIVE, frames.encode_error(error, each, self.owner.date_line))
+            if refusal:
+                exchange.end(KEEP_ALIVE, frames.encode_error(NotAccepted(refusal), each, self.owner.date_line))
             elif route is None or each.body is None or each.has_certificate:
                 exchange.call_application()
             elif len(named) == len(each.headers) and UNUSUAL_HEADERS.isdisjoint(named):

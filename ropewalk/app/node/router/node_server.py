@@ -36,6 +36,7 @@ from ropewalk.app.node.router.frames import (
 from ropewalk.app.node.router.node_link import RouterLink
 from ropewalk.app.node.serving.routes import path_of
 from ropewalk.core.partitioning import count_of
+from ropewalk.core.release_skew import RELEASE
 from ropewalk.http.protocol.connections import ConnectionBounds, Connections
 from ropewalk.http.server import accepting, listening_url, node_connections
 from ropewalk.net.listener import open_listener
@@ -143,7 +144,7 @@ class _LinkAcceptor:
             apps[name] = replace(routes, partitioning=node.partitioning, leads=leads)
         number, count = (0, 1) if self.worker is None else (self.worker.number, self.worker.count)
         is_revoked = credential is not None and not self._is_valid(credential)
-        return ProcessStatus(apps, number, count, self._connections.is_closing or is_revoked)
+        return ProcessStatus(apps, number, count, self._connections.is_closing or is_revoked, release=RELEASE)
 
     @cached_property
     def _routes(self) -> dict[str, AppRoutes]:

@@ -24,6 +24,7 @@ from urllib.parse import urlsplit
 from ropewalk.app.node.router.connection import RouterConnection
 from ropewalk.app.node.router.frames import PREFACE, TICK_S, link_credentials
 from ropewalk.app.node.router.links import LinkTable, NodeLink
+from ropewalk.core.release_skew import skew_problem
 from ropewalk.errors import Rejected, reason_of
 from ropewalk.host.tasks import background_tasks
 from ropewalk.http.clients.transport import check_url
@@ -153,10 +154,11 @@ class _Dialer:
                 link = await self._connect(partial(NodeLink, self._table))
                 await link.greeted.wait()
             status = link.status
-            self.is_refused = bool(status.refusal)
+            refusal = status.refusal or skew_problem(status.release, "the node", "the router")
+            self.is_refused = bool(refusal) and not status.is_closing
             if status.is_closing:
                 return "It has closed the connection. Either it is stopping, or it needs https://."
-            if not status.refusal and status.worker not in self.links:
+            if not refusal and status.worker not in self.links:
                 self._table.add(link)
                 self._workers, self.links[status.worker], link = status.workers, link, None
         except TimeoutError:
@@ -167,7 +169,7 @@ class _Dialer:
         finally:
             if link is not None:
                 link.transport.abort()
-        return status.refusal
+        return refusal
 
     async def _connect(self, new_link: Callable[[], Any]) -> NodeLink:
         link: NodeLink

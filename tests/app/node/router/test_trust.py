@@ -10,6 +10,7 @@ from ropewalk.errors import Rejected
 from tests import patient_httpx as httpx
 from tests.access.secured import access_folder, bearer, trusting
 from tests.app.node.router.routed import HERE, request, routed
+from tests.core.test_release_skew import TOO_OLD
 from tests.http.test_connections import Client
 
 pytestmark = pytest.mark.anyio
@@ -50,3 +51,13 @@ async def test_an_open_node_believes_a_client_s_address_only_from_a_local_router
         client = Client(*await asyncio.open_connection("127.0.0.1", port, local_addr=("127.0.0.2", 0)))
         assert seen in (await client.ask(request("POST /echo"))).body
         client.writer.close()
+
+
+async def test_a_router_and_a_node_of_distant_releases_refuse_each_other(monkeypatch):
+    async with routed() as site, httpx.AsyncClient(base_url=site.url) as http:
+        monkeypatch.setattr("ropewalk.app.node.router.frames.RELEASE", TOO_OLD)
+        refused = await http.post("/commands/add", json={"id": "a"})
+        assert (refused.status_code, "Upgrade the router to" in refused.text) == (503, True)
+        monkeypatch.setattr("ropewalk.app.node.router.node_server.RELEASE", TOO_OLD)
+        with pytest.raises(Rejected, match="Upgrade the node to"):
+            await open_router([site.node_url], **HERE).__aenter__()
