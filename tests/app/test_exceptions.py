@@ -59,7 +59,7 @@ def faulty_app(*migrations):
     def read() -> None:
         look_up("query")
 
-    @app.job(tries=1)
+    @app.job(tries=1, reuse="same")
     def mail(key: str) -> None:
         if not key:
             raise Refuse("empty")
@@ -75,7 +75,7 @@ def faulty_app(*migrations):
     async def pay(flow: Flow) -> None:
         await flow.do(charge, undo=refund, tries=1)
 
-    @app.workflow
+    @app.workflow(reuse="same")
     async def approve(flow: Flow, key: str) -> None:
         await flow.do(mail, "known")
         look_up(key)

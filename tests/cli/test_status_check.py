@@ -59,22 +59,26 @@ def test_only_the_ignored_kind_of_warning_passes_the_check():
 def test_the_refusals_of_one_step_can_be_ignored_and_hide_no_other_incident():
     app = App("shop")
 
-    @app.command
-    def take() -> None:
-        raise Refuse("sold_out")
+    attempted: set[str] = set()
+
+    def refuse_after_a_failure(step: str) -> None:
+        if step in attempted:
+            raise Refuse("sold_out")
+        attempted.add(step)
+        raise ConnectionError
 
     async def reserve() -> None:
-        await take.call()
+        refuse_after_a_failure("reserve")
 
     async def charge() -> None:
-        await take.call()
+        refuse_after_a_failure("charge")
 
     async def release() -> None:
         pass
 
     @app.workflow
     async def order(flow: Flow, step: str) -> None:
-        await flow.do(reserve if step == "reserve" else charge, key="first", undo=release)
+        await flow.do(reserve if step == "reserve" else charge, key="first", undo=release, pause_s=0.01)
 
     async def main():
         async with consoled(app.service()) as console:

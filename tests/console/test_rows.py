@@ -12,7 +12,7 @@ from typing import Annotated, Any
 import pytest
 from pydantic import AfterValidator, BaseModel, Field, model_validator
 
-from ropewalk import App, open_engine
+from ropewalk import App, Migration, open_engine
 from ropewalk.app.data_tools.console.row_edits import unmasked
 from ropewalk.app.data_tools.console.tables import ROWS_PAGE
 from ropewalk.app.database.store.keys import encode_key
@@ -260,7 +260,7 @@ def test_rows_that_the_code_cannot_read_are_repaired(tmp_path):
         old, url = books(), f"sqlite:{tmp_path}"
         async with old.app.open(url):
             await old.put_many.call(2, 0)
-        new = books(fields={"id": int | str, "cents": int}, dropped=["note"])
+        new = books(fields={"id": int | str, "cents": int}, migrations=[Migration(1, "Account", dropped=["note"])])
         new.table.index(name="inverse", key=lambda row: 1 / row.cents)
         async with administered(new.app, open_engine(url)) as (opened, http):
             await new.put.call(2, 1)

@@ -37,8 +37,13 @@ def test_timers_that_refuse_beside_traced_requests_are_dead_letters(broken, monk
     def expire(id: int) -> None:
         raise Refuse("gone")
 
+    @app.job
+    async def confirm() -> None:
+        pass
+
     @app.command(partition_by="id")
     def hold(id: int) -> None:
+        confirm.enqueue()
         for each in range(8):
             expire.using(after=timedelta(0)).enqueue(each)
 

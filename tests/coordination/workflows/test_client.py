@@ -24,6 +24,7 @@ from ropewalk.coordination.workflows.client import (
     workflow,
     workflows,
 )
+from ropewalk.coordination.workflows.service import WORKFLOWS
 from ropewalk.coordination.workflows.state import State, What
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.runtime.node import Node
