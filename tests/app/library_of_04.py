@@ -1,4 +1,4 @@
-"""A program that runs unchanged on release 0.4.0, and meets each of the four rules that 0.5.0 added."""
+"""A program that has written data on release 0.4.0, which enforced none of SQLModel's constraints."""
 
 from types import SimpleNamespace
 
@@ -30,9 +30,9 @@ class Tome(SQLModel, table=True):
     bookcase: int | None = Field(None, foreign_key="bookcase.id", ondelete="CASCADE")
 
 
-def library(**options):
-    app = App("library", **options)
-    debts, bookcases, tomes = app.table(Debt), app.table(Bookcase), app.table(Tome)
+def library():
+    app = App("library")
+    debts, bookcases, tomes = app.table(Debt, derived=[]), app.table(Bookcase), app.table(Tome)
     by_open = debts.index("open")
 
     @app.command
@@ -54,7 +54,7 @@ def library(**options):
 
     @app.query
     def look(id: int) -> list[bool]:
-        return [debts[id].original == 20, id not in tomes, str(id) in debts, bool(by_open.find("20"))]
+        return [debts[id].original == 50, id not in tomes, str(id) in debts, bool(by_open.find("20"))]
 
     def rules_are_on(key):
         """Use up a key, and return the set of the answers of all rules."""

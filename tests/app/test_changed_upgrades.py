@@ -10,6 +10,8 @@ from ropewalk.app.state_machine.deploys.deploy_checks import upgrade_warnings
 from ropewalk.app.state_machine.deploys.migrations import reconciled
 from tests.app.test_deploys import machine_of, times_100, version
 
+pytestmark = pytest.mark.usefixtures("table_options")
+
 
 def reformatted():
     def times_100(row: dict) -> dict:

@@ -121,6 +121,7 @@ def test_a_change_of_meaning_is_refused(old, value, new, message):
             test.restart(version(*new).app)
 
 
+@pytest.mark.usefixtures("table_options")
 def test_an_upgrade_explains_only_the_fields_that_it_uses():
     def moved(row):
         return {**row, "mobile": row["phone"]}
@@ -178,17 +179,19 @@ def test_earlier_code_keeps_a_unique_index_until_it_is_removed_on_purpose():
         back.do(lambda: back.table.add(back.row(2, 7)))
 
 
+@pytest.mark.usefixtures("table_options")
 def test_code_from_before_an_upgrade_is_refused_but_not_code_that_only_omits_it():
     first = version(("x", int))
     with first.app.test() as test:
         first.do(lambda: first.table.add(first.row(1, 25)))
         for newer in version(("x", int), unit=100, upgrade=times_100), version(("x", int), unit=100):
             test.restart(newer.app)
-            with pytest.raises(Rejected, match=r"Newer code has upgraded .* write the inverse"):
+            with pytest.raises(Rejected, match=r"Newer code has upgraded .* write a Migration"):
                 test.restart(first.app)
             assert newer.load.call_sync(1).x == 2_500
 
 
+@pytest.mark.usefixtures("table_options")
 def test_a_hotfix_of_the_code_from_before_an_upgrade_is_refused():
     with version(("x", int)).app.test() as test:
         test.restart(version(("x", int), unit=100, upgrade=times_100).app)
@@ -212,6 +215,7 @@ def test_a_hotfix_of_the_code_from_before_an_upgrade_is_refused():
     ],
 )
 @pytest.mark.parametrize("is_upgrade", [False, True])
+@pytest.mark.usefixtures("table_options")
 def test_a_migration_reaches_waiting_work(kind, is_upgrade):
     first, changes = version(("w", int, 0)), {"renamed": {"w": "x"}, "upgrade": times_100 if is_upgrade else None}
     new, cleaned = version(("x", int, 0), **changes), version(("x", int, 0))
@@ -261,6 +265,7 @@ def test_an_upgrade_reorders_an_array():
         assert cleaned.load.call_sync(1).x == BA(a=1, b=2)
 
 
+@pytest.mark.usefixtures("table_options")
 def test_a_step_s_result_is_upgraded_once_despite_an_old_reply_or_a_lagging_replica():
     first, new = version(("x", int)), version(("x", int), upgrade=times_100)
     old_command, command = (each.app.command(name="take")(each.load.function) for each in (first, new))
@@ -279,6 +284,7 @@ def test_a_step_s_result_is_upgraded_once_despite_an_old_reply_or_a_lagging_repl
         assert [step(command, "retried"), step(command, "new"), step(new.load, None)] == [300] * 3
 
 
+@pytest.mark.usefixtures("table_options")
 def test_an_upgrade_is_refused_while_a_row_of_unknown_age_waits():
     first = version(("x", int))
     with first.app.test() as test:
@@ -288,6 +294,7 @@ def test_an_upgrade_is_refused_while_a_row_of_unknown_age_waits():
             test.restart(version(("x", int), upgrade=times_100).app)
 
 
+@pytest.mark.usefixtures("table_options")
 def test_an_upgrade_is_refused_while_a_stuck_run_has_a_row_of_unknown_age():
     first, second = version(("x", int)), version(("x", int), upgrade=times_100, unit=100)
 
@@ -319,6 +326,7 @@ def test_the_check_of_workflows_names_the_steps_whose_arguments_an_upgrade_chang
     assert (misfit(new.app.service(), id_, "workflow", journal, changed), changed) == ("", {"job of workflow": 1})
 
 
+@pytest.mark.usefixtures("table_options")
 def test_on_a_node_a_second_upgrade_reaches_rows_from_after_the_first():
     def plus_1(row):
         return {**row, "x": row["x"] + 1}
@@ -343,6 +351,7 @@ def test_on_a_node_a_second_upgrade_reaches_rows_from_after_the_first():
     run_virtual(main())
 
 
+@pytest.mark.usefixtures("table_options")
 def test_old_code_is_refused_after_an_upgrade_whose_deploy_changed_nothing_else():
     first = version(("x", int))
     with first.app.test() as test:
@@ -378,7 +387,8 @@ def taking(hint, kind, value):
     async def noting(flow: Flow, value: hint) -> None:
         seen.append(value)
 
-    function = getattr(app, kind)(noting if kind == "workflow" else note)
+    options = {} if kind == "command" else {"reuse": "same"}
+    function = getattr(app, kind)(**options)(noting if kind == "workflow" else note)
 
     @app.command
     def later() -> None:
@@ -426,7 +436,7 @@ def reminders():
     async def release(text: str) -> None:
         seen.append(f"release {text}")
 
-    @app.workflow
+    @app.workflow(reuse="same")
     async def remind(flow: Flow, text: str) -> list[dict[str, str]]:
         await flow.do(hold, text, undo=release)
         await flow.do(charge)
@@ -468,6 +478,7 @@ def test_a_cancelled_workflow_runs_again_under_its_key_and_its_result_keeps_its_
         test._partitions[-1].machine.check()
 
 
+@pytest.mark.usefixtures("table_options")
 def test_a_row_that_can_t_be_migrated_doesn_t_block_the_next_migration():
     def share(table):
         return table.index(name="share", key=lambda row: 60 // (row.id - 41))

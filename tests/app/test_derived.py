@@ -17,7 +17,6 @@ from pydantic import AfterValidator, BaseModel, Field, model_validator
 
 from ropewalk import App, Refuse
 from ropewalk.app import AppUsageError
-from ropewalk.app.database.rows.ignored import warn_once
 from tests.app.test_row_rules import replaced, require
 from tests.app.test_row_types import KINDS, Escaped, class_of, table_of
 
@@ -289,16 +288,13 @@ class PrivateLine(BaseModel):
         self._cents = self.units * 10
 
 
-@pytest.mark.parametrize(
-    ("line", "derived"),
-    [(CachingLine, None), (CachingLine, "total"), (AssigningLine, "total"), (PrivateLine, "total")],
-)
-def test_a_hook_sees_the_current_attributes_of_a_nested_object(line, derived):
+@pytest.mark.parametrize("line", [CachingLine, AssigningLine, PrivateLine])
+def test_a_hook_sees_the_current_attributes_of_a_nested_object(line):
     def add_up(row):
         row.total = sum(each.cents for each in row.lines)
 
     order, _ = styled("dataclass", {"id": int, "lines": list[line], "total": int}, add_up)
-    with table_of(order, derived=derived) as (table, do, read):
+    with table_of(order, derived="total") as (table, do, read):
         do(lambda: table.add(order(1, [line(units=1), line(units=5)], 0)))
         do(lambda: setattr(table[1].lines[0], "units", 2))
         assert read().total == 70
@@ -376,6 +372,7 @@ def test_the_hook_of_a_sqlmodel_argument_may_assign(style):
 
 
 @pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.usefixtures("table_options")
 def test_an_upgrade_is_stored_as_it_is(kind):
     def doubled(row):
         return row | {"items": row["items"] * 2, "total": row["total"] * 2, "first": 9}
@@ -408,19 +405,3 @@ def test_an_edit_by_an_admin_is_a_change(kind):
 def test_a_wrong_declaration_is_refused(derived, text):
     with pytest.raises(AppUsageError, match=text):
         App("carts").table(class_of("struct", "Cart", CART), derived=derived)
-
-
-@pytest.mark.parametrize("kind", KINDS)
-@pytest.mark.parametrize("derived", [None, ["total"]])
-def test_only_an_undeclared_table_logs_its_declaration_once(kind, derived, caplog):
-    def hook(row):
-        row.total, row.word = row.units * 2, f"#{row.word}"
-
-    warn_once.cache_clear()
-    order = class_of(kind, "Order", {"id": int, "units": int, "total": int, "word": str}, hook)
-    with table_of(order, derived=derived) as (table, do, _):
-        do(lambda: table.add(order(id=1, units=1, total=0, word="")))
-        do(units=2)
-        do(units=3)
-    advice = 'app.table(Order, derived=["total"]). Hashing and escaping belong in field validators'
-    assert [advice in each for each in caplog.messages] == [True] * (derived is None)

@@ -156,7 +156,7 @@ FIELDS = [("id", int), ("x", Annotated[str, SEALED]), ("n", int, 0)]
     ],
 )
 def test_no_record_has_an_encoded_value_and_a_read_writes_nothing(row, value):
-    c = clinic(row)
+    c = clinic(row, derived=[] if row is ByHook else None)
     with c.app.test() as test:
         c.do(lambda: c.table.add(row(id=1, x=value)))
         c.do(lambda: (setattr(c.table[1], "n", 1), list(c.by_n.find(1))))
@@ -248,6 +248,7 @@ def test_waiting_work_and_results_keep_the_ciphertext_of_a_serializer(hint):
 
 
 @pytest.mark.parametrize("first", [str, ENCRYPTED])
+@pytest.mark.usefixtures("table_options")
 def test_deploys_add_rotate_and_remove_an_encoding_in_rows_and_their_history(first):
     def rotate(row):
         return row | {"x": row["x"] + "!"}
@@ -321,9 +322,9 @@ def test_steps_with_encrypted_arguments_are_replayed_and_take_effect_once(monkey
     async def plain(given: row) -> None:
         note(given)
 
-    functions = plain, c.app.command(note), c.app.job(name="queued")(note)
+    functions = plain, c.app.command(note), c.app.job(name="queued", reuse="same")(note)
 
-    @c.app.workflow
+    @c.app.workflow(reuse="same")
     async def treat(flow: Flow) -> None:
         for each in functions:
             await flow.do(each, row(id=1, x="secret"))

@@ -186,6 +186,7 @@ def test_versions_are_upgraded_once_and_lose_dropped_fields_also_if_the_upgrade_
     ("options", "change"),
     [({"history": DAY}, "is shortened"), ({"history": 0 * DAY}, "is deleted"), ({"upgrade": invert}, "can't be")],
 )
+@pytest.mark.usefixtures("table_options")
 def test_a_schema_check_says_what_the_history_would_lose(options, change):
     b = books()
     with b.app.test() as test:

@@ -19,6 +19,8 @@ from tests.app.test_encoded import SEALED
 from tests.app.test_history import DAY
 from tests.console.test_rows import administered, repair
 
+pytestmark = pytest.mark.usefixtures("table_options")
+
 FIELDS = {"id": int, "cents": int, "note": (str, "")}
 SHAPES = pytest.mark.parametrize("shape", [{}, {"partitions": 3}, {"partitions": 3, "replicated": True}], ids=str)
 

@@ -213,6 +213,7 @@ def test_a_stored_cursor_moves_only_its_own_pass(generation, last_number, start)
 
 
 @pytest.mark.parametrize("noun", ["job", "workflow"])
+@pytest.mark.usefixtures("table_options")
 def test_waiting_runs_are_checked_once_for_a_stamp_or_else_to_the_last(noun, monkeypatch):
     def release(line, *entries):
         async def job(given: line) -> None:
@@ -222,7 +223,7 @@ def test_waiting_runs_are_checked_once_for_a_stamp_or_else_to_the_last(noun, mon
             pass
 
         app = App("shop", migrations=entries)
-        return app, app.job(job) if noun == "job" else app.workflow(workflow)
+        return app, app.job(reuse="same")(job) if noun == "job" else app.workflow(reuse="same")(workflow)
 
     rename = Migration(1, "Line", renamed={"units": "n"})
     app, function = release(LINE)

@@ -85,6 +85,7 @@ def test_an_unexplained_change_is_refused_and_changes_nothing(old, fields, chang
     assert old.get.call_sync(3).name == "n3"
 
 
+@pytest.mark.usefixtures("table_options")
 def test_renamed_and_dropped_fields_need_no_explanation_afterwards(old):
     fields = {"id": int, "full_name": str}
     deployed(old, fields, renamed={"name": "full_name"}, dropped=["cents"])
@@ -124,6 +125,7 @@ def test_a_new_unique_index_names_the_rows_that_break_it_and_finishes_when_they_
     assert [new.find.call_sync(name).id for name in ("n5", "other", "n700")] == [ROWS - 1, 5, 700]
 
 
+@pytest.mark.usefixtures("table_options")
 def test_a_cluster_is_changed_node_by_node_and_old_code_then_leaves_the_lead_to_new():
     async def main():
         old, shared = version(), SharedMemory()

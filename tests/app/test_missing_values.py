@@ -122,7 +122,7 @@ def test_a_completed_row_has_all_fields_in_their_order(data):
     assert complete(b"\0}%b " % msgspec.json.encode(row)) == b"\0}%b " % msgspec.json.encode(whole)
 
 
-@pytest.mark.parametrize("changes", [{}, {"kind": hooked(lambda _: None)}, {"replicated": True}])
+@pytest.mark.parametrize("changes", [{}, {"kind": hooked(lambda _: None), "derived": []}, {"replicated": True}])
 @pytest.mark.parametrize(("before", "after"), [(STATE, MORE_STATES), (Literal[1], Literal[1, 2])])
 def test_a_new_member_rewrites_no_row(before, after, changes):
     old, new = (shop(("state", each | None, None), SECRET, **changes) for each in (before, after))
@@ -145,14 +145,14 @@ def test_a_new_member_rewrites_no_row(before, after, changes):
             "`place.floor` is in a nested class",
         ),
         ([], [("token", UUID, field(default_factory=uuid4))], {}, "the default of `token` comes from a function"),
-        ([], [EUR], {"kind": hooked(lambda _: None)}, "a hook or validator may set `currency`"),
+        ([], [EUR], {"kind": hooked(lambda _: None), "derived": "currency"}, "a hook or validator may set `currency`"),
         ([], [EUR], {"kind": model("allow")}, "a row may have `currency` as an extra field"),
         ([], [SECRET], {}, "it has encoded fields"),
         ([], [EUR], {"replicated": True}, "it is replicated"),
     ],
 )
 def test_the_check_says_why_an_addition_needs_a_pass(before, after, changes, reason):
-    with (old := shop(*before, **changes)).app.test() as test:
+    with (old := shop(*before, **changes | {"derived": []})).app.test() as test:
         fill(old, 1)
         assert verdict(test, shop(*after, **changes)).changes == [
             "The rows of Order are migrated.",

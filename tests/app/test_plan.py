@@ -22,7 +22,7 @@ from tests.app.bank import KINDS, row_type
 NOON = datetime(2027, 1, 1, 12, tzinfo=UTC)
 
 
-def app_of(cls):
+def app_of(cls, derived=None):
     """Return an app, its table, and a function that runs any other as a command or query."""
     app, work = App("plans"), []
 
@@ -38,7 +38,7 @@ def app_of(cls):
         work.append(function)
         (read if is_query else write).call_sync()
 
-    return app, app.table(cls), run
+    return app, app.table(cls, derived=derived), run
 
 
 def edits(kind):
@@ -149,7 +149,7 @@ def test_an_index_follows_a_field_that_a_hook_passes_to_a_nested_object():
         def __post_init__(self):
             self.first._net = self.first.price - self.discount
 
-    app, table, run = app_of(Order)
+    app, table, run = app_of(Order, derived=[])
     by_net, counts = table.index(name="net", key=lambda row: row.first._net), []
     with app.test():
         run(lambda: table.add(Order(1, 0, line(price=10))))

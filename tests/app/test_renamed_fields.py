@@ -136,9 +136,9 @@ def refunding(kind, hint, *, is_broken=False):
         note(value)
 
     function = (
-        app.job(tries=1)(job)
+        app.job(tries=1, reuse="same")(job)
         if kind == "job"
-        else app.workflow(workflow)
+        else app.workflow(reuse="same")(workflow)
         if kind == "workflow"
         else app.command(note)
     )
@@ -204,7 +204,7 @@ def test_a_run_is_stuck_only_if_a_result_would_lose_a_field(kind, old, value, ne
 def shop(hint, value=None):
     app, seen = App("shop"), []
 
-    @app.workflow
+    @app.workflow(reuse="same")
     async def main(flow: Flow) -> None:
         await flow.sleep(60)
         seen.append(await flow.wait("refund", timeout_s=60, type=hint))
@@ -213,7 +213,7 @@ def shop(hint, value=None):
     def command() -> hint:
         return value
 
-    @app.job
+    @app.job(reuse="same")
     async def job() -> hint:
         return value
 

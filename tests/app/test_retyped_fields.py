@@ -70,6 +70,7 @@ def test_a_waiting_call_s_number_does_not_become_a_time(before, value, after):
             test.restart(marina(after).app)
 
 
+@pytest.mark.usefixtures("table_options")
 def test_an_upgrade_must_give_the_unit():
     def in_days(row):
         return {**row, "value": f"P{row['value']}D"}

@@ -100,7 +100,7 @@ def with_coupons(code):
     app, row, done = code.app, make_dataclass("Coupon", [("id", int), ("ends", datetime)]), []
     coupons = app.table(row, expires="ends", history=timedelta(minutes=5))
 
-    @app.job(tries=1)
+    @app.job(tries=1, reuse="same")
     async def mail(id: int) -> None:
         done.append(f"mail {id}")
 
@@ -108,7 +108,7 @@ def with_coupons(code):
     def remind(id: int) -> None:
         done.append(f"remind {id}")
 
-    @app.workflow
+    @app.workflow(reuse="same")
     async def follow_up(flow: Flow, id: int) -> None:
         await flow.sleep(60)
         await flow.do(mail, -id)
@@ -117,8 +117,8 @@ def with_coupons(code):
     def issue(id: int, days: int) -> None:
         coupons.put(row(id, app.now() + timedelta(days=days, minutes=1)))
         follow_up.enqueue(id)
-        for each in mail, remind:
-            each.using(after=timedelta(minutes=1), key=str(id)).enqueue(id)
+        mail.using(after=timedelta(minutes=1), key=str(id)).enqueue(id)
+        remind.using(after=timedelta(minutes=1), key=str(id), replace=False).enqueue(id)
 
     @app.command
     def issued() -> list[int]:
@@ -294,6 +294,7 @@ def test_a_step_with_an_unknown_command_is_left_to_newer_code():
         assert new.done == ["audited", "shipped"]
 
 
+@pytest.mark.usefixtures("table_options")
 def test_new_code_must_still_explain_what_it_lacks():
     old, new, fixed = shop(), with_coupons(shop(NOTE)), shop()
     dropping = shop(dropped=["note"], options={"dropped": ["Coupon", "remind", "mail", "follow_up"]})
@@ -348,6 +349,7 @@ def of(hint, **changes):
         (lambda: (shop(follows="orders"), shop(NOTE, follows="orders")), "which follows"),
     ],
 )
+@pytest.mark.usefixtures("table_options")
 def test_the_check_foretells_each_refused_rollback(releases, reason):
     old, new = releases()
     with old.app.test(partitions=2) as test:
@@ -359,6 +361,7 @@ def test_the_check_foretells_each_refused_rollback(releases, reason):
             test.restart(old.app)
 
 
+@pytest.mark.usefixtures("table_options")
 def test_a_field_that_takes_a_former_name_is_not_the_old_one():
     old, memo = shop(NOTE), ("memo", str, "")
     with old.app.test() as test:

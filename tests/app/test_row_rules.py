@@ -5,7 +5,6 @@ import html
 import random
 from datetime import date, datetime
 from decimal import Decimal
-from itertools import count
 from typing import Annotated
 
 import msgspec
@@ -15,11 +14,11 @@ import sqlmodel
 from pydantic import AfterValidator, BaseModel, Field, field_validator, model_validator
 
 from ropewalk import App, Refuse
-from ropewalk.app import AppUsageError, Stored
+from ropewalk.app import Stored
 from ropewalk.app.database.rows.ignored import warn_once
 from ropewalk.app.node.serving.revalidation import check_exported
 from tests.app.test_deploys import machine_of, version
-from tests.app.test_row_types import KINDS, Escaped, class_of, table_of
+from tests.app.test_row_types import Escaped, class_of, table_of
 from tests.app.test_value_origins import returned
 
 pytestmark = pytest.mark.filterwarnings("ignore::pydantic.PydanticDeprecatedSince20")
@@ -34,8 +33,8 @@ INPUTS = {
 }
 DECORATORS = ("info", "wrap", "values", "kwargs", "before", "after", "around", "root")
 STYLES = {
-    "model": (*DECORATORS, "post_init", "init", "init_first"),
-    "sqlmodel": (*DECORATORS, "post_init", "init", "init_first"),
+    "model": (*DECORATORS, "post_init"),
+    "sqlmodel": (*DECORATORS, "post_init"),
     "pydantic_dataclass": ("info", "wrap", "values", "after", "post_init"),
     "dataclass": ("info", "values", "after", "post_init"),
     "struct": ("info", "values", "after", "post_init"),
@@ -88,24 +87,13 @@ def generated_class(kind, seed, built_as=None):
     members = {f"rule_{style}": ordering_rule(style, *pair) for style, pair in rules.items() if style in DECORATORS}
     if rng.random() < 0.5:
         members["needs_a"] = pydantic.validator("text")(lambda text, values: require(values.get("a") != 0, text))
-    derives = rng.choice(["init", "post_init"])
 
-    def hook(style, row):
-        if style in rules:
-            require(getattr(row, rules[style][0]) <= getattr(row, rules[style][1]))
-            if style == derives:
-                row.total = row.a + row.d
+    def hook(row, *_):
+        low, high = rules["post_init"]
+        row.total = require(getattr(row, low) <= getattr(row, high), row.a + row.d)
 
-    def init(self, **fields):
-        if "init_first" in rules:
-            require(fields[rules["init_first"][0]] <= fields[rules["init_first"][1]])
-        base.__init__(self, **fields)
-        hook("init", self)
-
-    if rules.keys() & {"init", "init_first"}:
-        members["__init__"] = init
     if "post_init" in rules:
-        members["model_post_init" if base else "__post_init__"] = lambda row, *_: hook("post_init", row)
+        members["model_post_init" if base else "__post_init__"] = hook
     if built_as == "struct":
         return msgspec.defstruct("Row", list(hints.items()), namespace=members)
     members |= {"__annotations__": hints, "__module__": __name__}
@@ -130,7 +118,7 @@ def test_a_change_is_accepted_exactly_if_the_library_accepts_its_inputs(kind, se
     rng, row_type, inputs = random.Random(seed), generated_class(kind, seed), FIRST
     # Ropewalk never sees this class. It gets each field's latest input, so it transforms every value once.
     library = pydantic.TypeAdapter(generated_class(kind, seed, "dataclass" if kind == "struct" else kind))
-    with table_of(row_type) as (table, do, read):
+    with table_of(row_type, derived=["total"]) as (table, do, read):
 
         def apply(changes, copies):
             try:
@@ -163,111 +151,12 @@ class Show(BaseModel):
     seats: int = 10
 
 
-class Supplied(Show):
-    def __init__(self, **fields):
-        super().__init__(sold=0, seats=10, **fields)
-        require(self.sold <= self.seats)
-
-
-class Named(Show):
-    def __init__(self, seats=10):
-        super().__init__(seats=seats)
-        if self.sold > seats:
-            raise TypeError("broken rule")
-
-
-class Asserted(Show):
-    def __init__(self, **fields):
-        super().__init__(**fields)
-        assert self.sold <= self.seats, "broken rule"
-
-
-class Concert(sqlmodel.SQLModel, table=True):
-    id: int = sqlmodel.Field(1, primary_key=True)
-    sold: int = 0
-
-    def __init__(self, **fields):
-        super().__init__(**fields)
-        require(self.sold <= 10)
-
-
-@pytest.mark.parametrize("row_type", [Supplied, Named, Asserted, Concert])
-def test_a_rule_holds_in_any_constructor(row_type):
-    with table_of(row_type) as (table, do, read):
-        do(lambda: table.add(row_type()))
-        do(sold=10)
-        with pytest.raises(Refuse, match="broken rule"):
-            do(sold=11)
-        assert read().sold == 10
-
-
-def test_a_constructor_normalizes_but_sets_initial_values_once():
-    tokens = count()
-
-    class User(BaseModel):
-        id: int = 1
-        email: str
-        word: str
-        balance: int = 0
-        token: int = 0
-        _initial: str
-
-        def __init__(self, **fields):
-            super().__init__(**fields | {"word": f"#{fields['word']}", "email": fields["email"].lower()})
-            self.balance, self.token, self._initial = 0, next(tokens), self.email[0]
-
-    with table_of(User) as (table, do, read):
-        do(lambda: table.add(User(email="A", word="a")))
-        do(balance=5)
-        do(email="Bo")
-        assert read().model_dump() == {"id": 1, "email": "bo", "word": "#a", "balance": 5, "token": 0}
-        assert read()._initial == "b"
-
-
-def test_a_constructor_checks_an_argument_that_the_command_has_changed():
-    class Cart(BaseModel, validate_assignment=True):
-        id: int = 1
-        items: list[int]
-        size: int = 0
-
-        def __init__(self, **fields):
-            super().__init__(**fields)
-            self.size = require(len(self.items) < 3, len(self.items))
-
-    app = App("carts")
-    carts = app.table(Cart)
-
-    @app.command
-    def save(cart: Cart) -> None:
-        cart.items.append(0)
-        carts.put(cart)
-
-    with app.test() as test:
-        save.call_sync(Cart(items=[1]))
-        with pytest.raises(Refuse, match="broken rule"):
-            save.call_sync(Cart(items=[1, 2]))
-        assert test.rows(carts) == [Cart(items=[1, 0])]
-
-
-def test_a_constructor_with_other_parameters_is_named_and_blocks_no_change(caplog):
-    class Hall(Show):
-        def __init__(self, rows):
-            super().__init__(seats=rows * 10)
-
-    warn_once.cache_clear()
-    with table_of(Hall) as (table, do, read):
-        do(lambda: table.add(Hall(2)))
-        do(sold=1)
-        assert (read().sold, read().seats) == (1, 20)
-    assert "`__init__` of Hall" in caplog.text
-
-
 @pytest.mark.parametrize("partitions", [1, 3])
-@pytest.mark.parametrize("style", ["init", "values", "after"])
+@pytest.mark.parametrize("style", ["values", "after"])
 def test_a_stored_row_that_breaks_a_rule_is_read_reported_and_corrected(style, partitions):
     def deploy(row_type):
         app = App("hall")
-        shows = app.table(row_type, name="Show")
+        shows = app.table(row_type, name="Show", derived=[])
 
         @app.command
         def sell(sold: int) -> None:
@@ -283,7 +172,7 @@ def test_a_stored_row_that_breaks_a_rule_is_read_reported_and_corrected(style, p
         test.advance(seconds=5)
         return [each for one in test._partitions[:partitions] for each in one.machine.warnings]
 
-    strict = Asserted if style == "init" else type("Strict", (Show,), {"rule": ordering_rule(style, "sold", "seats")})
+    strict = type("Strict", (Show,), {"rule": ordering_rule(style, "sold", "seats")})
     (old, _, oversell), (new, look, sell) = deploy(Show), deploy(strict)
     with old.test(partitions=partitions) as test:
         oversell(11)
@@ -308,135 +197,12 @@ def test_a_validator_with_values_transforms_once_and_hooks_see_that_result():
         def model_post_init(self, _):
             self.total = require(self.cents < 1000, self.cents * self.units)
 
-    with table_of(Line) as (table, do, read):
+    with table_of(Line, derived=["total"]) as (table, do, read):
         do(lambda: table.add(Line(cents=2)))
         do(units=3)
         with pytest.raises(Refuse, match="`cents` can't be derived"):
             do(rate=10)
         assert read() == Line(cents=2, units=3)
-
-
-@pytest.mark.parametrize("kind", KINDS)
-def test_nothing_is_derived_from_a_value_that_was_transformed_again(kind):
-    def hook(row):
-        row.cents *= 100
-        row.total = row.cents * row.units
-
-    line = class_of(kind, "Line", dict.fromkeys(["id", "cents", "units", "total", "likes"], int), hook)
-    with table_of(line) as (table, do, read):
-        do(lambda: table.add(line(id=1, cents=2, units=1, total=0, likes=0)))
-        do(likes=1)
-        with pytest.raises(Refuse, match="`total` can't be derived"):
-            do(units=2)
-        assert (read().cents, read().total) == (200, 200)
-
-
-@pytest.mark.parametrize("kind", KINDS)
-@pytest.mark.parametrize("step", [1, -1, 1000, 0.1, ["saved"]])
-def test_a_change_that_a_hook_would_count_is_refused_unless_the_command_counts(kind, step):
-    hints = {"id": int, "likes": int, "version": type(step)}
-    page = class_of(kind, "Page", hints, lambda row: setattr(row, "version", row.version + step))
-    with table_of(page) as (table, do, read):
-        do(lambda: table.add(page(id=1, likes=0, version=step * 0)))
-        with pytest.raises(AppUsageError, match="adds to `version`"):
-            do(likes=1)
-        do(lambda: table.put(page(id=1, likes=1, version=table[1].version)))
-        assert (read().likes, read().version) == (1, step * 2)
-        if type(step) is int:
-            do(likes=2, version=step * 3)
-            assert (read().likes, read().version) == (2, step * 4)
-
-
-@pytest.mark.parametrize("kind", KINDS)
-@pytest.mark.parametrize("fee", [1000, -5, 0.25, Decimal("1.00")])
-def test_a_hook_adds_a_fee_once_to_each_new_value(kind, fee, caplog):
-    warn_once.cache_clear()
-    hints = {"id": int, "likes": int, "discounted": type(fee)}
-    order = class_of(kind, "Order", hints, lambda row: setattr(row, "discounted", row.discounted + fee))
-    with table_of(order) as (table, do, read):
-        do(lambda: table.add(order(id=1, likes=0, discounted=fee)))
-        do(likes=1)
-        assert (read().likes, read().discounted) == (1, 2 * fee)
-        assert "applied twice" not in caplog.text
-        do(discounted=5 * fee)
-        assert "applied twice" in caplog.text
-        assert read().discounted == 6 * fee
-
-
-def test_a_constructor_adds_a_fee_once():
-    class Charged(Show):
-        cents: int = 250
-
-        def __init__(self, **fields):
-            super().__init__(**fields)
-            self.cents += 30
-
-    with table_of(Charged) as (table, do, read):
-        do(lambda: table.add(Charged()))
-        do(seats=5)
-        assert (read().seats, read().cents) == (5, 280)
-
-
-def test_a_step_of_one_is_a_count_under_any_name():
-    hints = dict.fromkeys(["id", "likes", "edits"], int)
-    page = class_of("dataclass", "Page", hints, lambda row: setattr(row, "edits", row.edits + 1))
-    with table_of(page) as (table, do, _):
-        do(lambda: table.add(page(id=1, likes=0, edits=0)))
-        with pytest.raises(AppUsageError, match="adds to `edits`"):
-            do(likes=1)
-
-
-def test_a_counter_is_also_refused_in_a_constructor_and_in_text():
-    class Counted(Show):
-        tag: str = "v8"
-
-        def __init__(self, **fields):
-            super().__init__(**fields)
-            self.tag = f"v{int(self.tag[1:]) + 1}"
-
-    with table_of(Counted) as (table, do, _):
-        do(lambda: table.add(Counted()))
-        with pytest.raises(AppUsageError, match="adds to `tag`"):
-            do(seats=5)
-
-
-@pytest.mark.parametrize("kind", KINDS)
-def test_a_change_is_refused_if_a_hook_undoes_all_of_it_and_logged_if_a_part(kind, caplog):
-    warn_once.cache_clear()
-    clock = count()
-
-    def hook(row):
-        row.balance, row.notes, row.code, row.updated = 0, [], row.code.lower(), next(clock)
-
-    hints = {"id": int, "balance": int, "notes": list[str], "code": str, "updated": int}
-    account = class_of(kind, "Account", hints, hook)
-    with table_of(account) as (table, do, read):
-        do(lambda: table.add(account(id=1, balance=0, notes=[], code="a", updated=0)))
-        for name, value in ("balance", 5), ("notes", ["a"]):
-            with pytest.raises(Refuse, match=f"overwrites `{name}`"):
-                do(**{name: value})
-            for code in "bc":
-                do(code=code, **{name: value})
-            assert (read().code, caplog.text.count(f"overwrites `{name}`")) == ("c", 1)
-        do(code="A")
-        do(updated=-1)
-        assert (read().code, read().updated > 0) == ("a", True)
-
-
-@pytest.mark.parametrize("kind", KINDS)
-def test_an_undone_change_of_a_nested_object_is_refused_only_if_the_row_has_no_other(kind):
-    fee = class_of(kind, "Fee", {"cents": int}, lambda row: setattr(row, "cents", 0))
-    order = class_of(kind, "Order", {"id": int, "units": int, "fee": fee})
-    with table_of(order) as (table, do, read):
-
-        def price(units):
-            table[1].units, table[1].fee.cents = units, 5
-
-        do(lambda: table.add(order(id=1, units=1, fee=fee(cents=0))))
-        with pytest.raises(Refuse, match="overwrites `cents`"):
-            do(lambda: price(1))
-        do(lambda: price(2))
-        assert (read().units, read().fee.cents) == (2, 0)
 
 
 class Comment(msgspec.Struct, frozen=True):

@@ -136,7 +136,7 @@ def generated_row_type(kind, seed):
 @pytest.mark.parametrize("seed", range(40))
 def test_generated_row_types_come_back_equal(kind, seed):
     row_type, make = generated_row_type(kind, seed)
-    with table_of(row_type) as (table, do, read):
+    with table_of(row_type, derived=[]) as (table, do, read):
         codec = table.definition.codec
         for _ in range(3):
             row = row_type(id=1, cents=250, likes=0, x=make())
@@ -318,22 +318,14 @@ def test_a_hook_checks_normalizes_and_derives_at_each_change(kind):
         row.code, row.total, row.note = row.code.upper(), row.count * 5, html.escape(row.note)
 
     line = class_of(kind, "Line", {"id": int, "code": str, "count": int, "total": int, "note": str}, hook)
-    with table_of(line) as (table, do, read):
+    with table_of(line, derived=["code", "total"]) as (table, do, read):
         do(lambda: table.add(line(id=1, code="a", count=1, total=0, note="&")))
         do(code="b", count=2)
         with pytest.raises(Refuse, match="too many"):
             do(count=10)
         assert read() == line(id=1, code="B", count=2, total=10, note="&")
-        do(note="<")
-        assert read().note == "&lt;"
-
-
-def test_a_hook_sees_a_value_from_model_copy_once():
-    user = class_of("pydantic", "User", {"id": int, "word": str}, lambda row: setattr(row, "word", f"#{row.word}"))
-    with table_of(user) as (table, do, read):
-        do(lambda: table.add(user(id=1, word="a")))
-        do(lambda: table.put(table[1].model_copy(update={"word": "b"})))
-        assert read().word == "#b"
+        with pytest.raises(Refuse, match="changes `note`"):
+            do(note="<")
 
 
 def test_a_field_validator_sees_the_change_of_another_field():
@@ -360,7 +352,7 @@ def test_a_field_validator_sees_the_change_of_another_field():
 
 def test_attributes_are_derived_at_a_read():
     square = class_of("dataclass", "Square", {"id": int, "side": int}, lambda row: setattr(row, "area", row.side**2))
-    with table_of(square) as (table, do, read):
+    with table_of(square, derived=[]) as (table, do, read):
         do(lambda: table.add(square(1, 2)))
         do(side=3)
         assert read().area == 9

@@ -11,6 +11,8 @@ from ropewalk import App
 from ropewalk.app.errors import AppUsageError
 from ropewalk.errors import Rejected
 
+pytestmark = pytest.mark.usefixtures("table_options")
+
 
 def struct(field, rename="camel", key="id"):
     return msgspec.defstruct("Fee", [(key, int), (field, int, 0)], rename=rename)

@@ -18,6 +18,8 @@ from tests.app.test_deploys import times_100
 from tests.app.test_type_stamps import FEE, RENAMED_FEE, STATE, SWAPPED, answering
 from tests.waiting import until
 
+pytestmark = pytest.mark.usefixtures("table_options")
+
 KINDS = pytest.mark.parametrize("kind", ["command", "job", "workflow"])
 UPGRADE, RENAME = {"upgrade": times_100}, {"renamed": {"x": "y"}}
 MIGRATIONS = pytest.mark.parametrize(("changes", "fee"), [(UPGRADE, FEE(1, 500)), (RENAME, RENAMED_FEE(1, 5))])
@@ -53,11 +55,11 @@ def producing(row, value=None, hint=None, **changes):
     def command() -> hint:
         return produce()
 
-    @app.job
+    @app.job(reuse="same")
     async def job() -> hint:
         return produce()
 
-    @app.workflow
+    @app.workflow(reuse="same")
     async def workflow(flow: Flow) -> hint:
         return produce()
 

@@ -24,6 +24,8 @@ from tests import patient_httpx as httpx
 from tests.app.test_deploys import AB, BA, by_name, taking, times_100, version
 from tests.runtime.partition.test_leader import seconds_pass
 
+pytestmark = pytest.mark.usefixtures("table_options")
+
 STATE, SWAPPED, GROWN = (Enum("State", each) for each in ("NEW PAID SENT", "PAID NEW SENT", "NEW PAID SENT LOST"))
 RIGHTS, MORE_RIGHTS = (Flag("Rights", each) for each in ("READ WRITE", "ADMIN READ WRITE"))
 ORDER, SWAPPED_ORDER = (create_model("Order", state=(each, ...)) for each in (STATE, SWAPPED))
@@ -115,7 +117,7 @@ def answering(hint, value=None, row=None, **changes):
     if row:
         app.table(row, **changes)
 
-    @app.workflow
+    @app.workflow(reuse="same")
     async def main(flow: Flow) -> None:
         with suppress(Exception):
             answer = await flow.wait("state", timeout_s=60, type=hint)

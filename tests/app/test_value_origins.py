@@ -1,6 +1,5 @@
 """Each value is validated once and kept whole, however it gets into a row or an argument, also across a deploy."""
 
-import copy
 import dataclasses
 import html
 from collections import deque
@@ -58,31 +57,13 @@ def test_a_change_renews_a_timestamp_but_no_salted_hash_or_key(kind):
         row.word = f"{row.updated}:{row.word}" if isinstance(row.word, str) else ""
 
     row_type = class_of(kind, "Row", {"id": int, "updated": int, "word": str, "likes": int}, hook)
-    with table_of(row_type) as (table, do, read):
+    with table_of(row_type, derived=["updated"]) as (table, do, read):
         do(lambda: table.add(row_type(id=0, updated=0, word="a", likes=0)))
         do(likes=0)
         assert read().updated == 1
         do(likes=1)
         assert read().updated == read().updated > 1
         assert (read().id, read().word) == (1, "1:a")
-
-
-@pytest.mark.parametrize("kind", KINDS)
-@pytest.mark.parametrize("is_copy", [False, True])
-def test_a_hook_sees_values_from_before_add_once(kind, is_copy):
-    row_type = class_of(kind, "Row", {"id": int, "text": str, "tags": list[str]}, escape)
-
-    def add():
-        row = row_type(id=1, text="", tags=["&"])
-        row = copy.copy(row) if is_copy else row
-        row.text = ">"
-        row.tags.append("<")
-        table.add(row)
-
-    with table_of(row_type) as (table, do, read):
-        do(add)
-        do(lambda: table[1].tags.append(">"))
-        assert read() == row_type(id=1, text=">", tags=["&", "<", ">"])
 
 
 @pytest.mark.parametrize("validates_assignment", [False, True])
@@ -102,7 +83,7 @@ def test_each_item_is_escaped_once(validates_assignment):
 def test_a_nested_struct_is_not_initialized_again():
     inner = class_of("struct", "Inner", {"text": str, "tags": list[str]}, escape)
     outer = class_of("dataclass", "Outer", {"id": int, "items": list[inner]}, lambda _: None)
-    with table_of(outer) as (table, do, read):
+    with table_of(outer, derived=[]) as (table, do, read):
         do(lambda: table.add(outer(1, [inner("&", [])])))
         do(lambda: table[1].items.append(inner("<", [])))
         assert [each.text for each in read().items] == ["&amp;", "&lt;"]
@@ -275,6 +256,7 @@ def test_a_wider_union_keeps_the_class_of_stored_values(old, new, value):
         (" ada", Annotated[str, pydantic.AfterValidator(lambda text: text.strip())], "ada"),
     ],
 )
+@pytest.mark.usefixtures("table_options")
 def test_a_new_rule_that_stored_values_break_needs_an_upgrade(value, new, converted):
     def convert(row):
         return {**row, "x": converted}

@@ -117,6 +117,7 @@ def test_a_stored_random_default_and_a_new_constant_one_reach_the_step(source):
 
 
 @pytest.mark.parametrize("source", ["argument", "result"])
+@pytest.mark.usefixtures("table_options")
 def test_a_random_upgrade_is_noticed_too(source):
     def with_ref(row):
         return {**row, "ref": token()}
@@ -133,6 +134,7 @@ def ref_from_key(row):
 
 @pytest.mark.parametrize("source", ["argument", "result"])
 @pytest.mark.parametrize("ref", ["none", "rental-1"])
+@pytest.mark.usefixtures("table_options")
 def test_each_advised_remedy_completes_the_stuck_run(ref, source):
     engine, row = MemoryEngine(), rental(default_factory=token)
     fixed = shop(rental(default="none")) if ref == "none" else shop(row, upgrade=ref_from_key)

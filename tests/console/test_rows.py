@@ -12,7 +12,8 @@ from typing import Annotated, Any
 import pytest
 from pydantic import AfterValidator, BaseModel, Field, model_validator
 
-from ropewalk import App, Migration, open_engine
+from ropewalk import App, open_engine
+from ropewalk.app import Migration
 from ropewalk.app.data_tools.console.row_edits import unmasked
 from ropewalk.app.data_tools.console.tables import ROWS_PAGE
 from ropewalk.app.database.store.keys import encode_key

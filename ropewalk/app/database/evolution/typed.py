@@ -124,7 +124,9 @@ class _ArgumentResolver(Resolver):
         if isinstance(part, Tagged):
             if is_untyped and class_of_tag(part.tag):
                 return plain(part, by_name=False)
-            part = replace(part, returned_by=self.missed[0].number)
+            number = self.missed[0].number
+            inner = replace(part.inner, returned_by=number) if isinstance(part.inner, Entries) else part.inner
+            part = replace(part, inner=inner, returned_by=number)
         elif is_untyped and (isinstance(part, Member) or part.kind in (*TEXT_TYPES, "bytes", "text bytes")):
             lost = part.enum if isinstance(part, Member) else part.kind
             raise ValueError(f"a {lost} in it would arrive as text or a number. Annotate its items too")

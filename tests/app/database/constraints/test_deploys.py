@@ -122,6 +122,7 @@ def test_constraints_survive_changes_of_replicated(tables):
         assert code.tagged.call_sync("a") == [4, 5]
 
 
+@pytest.mark.usefixtures("table_options")
 def test_a_stored_time_without_a_zone_is_named_and_its_row_is_kept():
     old, new = release(constrained=False), release(upgrade=naive)
     with old.app.test(now=NOW) as test:

@@ -65,9 +65,11 @@ def test_a_client_from_before_the_upgrade_gets_no_upgraded_row_but_still_writes(
         old.save.call_sync([Product("a", 5)])
         rows = old.find.call_sync("a")
     with connected(old, new, tmp_path):
-        for route in "find", "batch", "watch", "fetch", "command":
+        for route in "find", "batch", "watch", "command":
             with pytest.raises(Refuse, match=r"outdated_caller: .*in_cents"):
                 asyncio.run(read(old, route))
+        with pytest.raises(Refuse, match="result_outdated"):
+            old.fetch.call_sync("a")
         old.save.call_sync([*rows, Product("b", 7)])
         assert [new.find.call_sync(each)[0].price for each in "ab"] == [500, 700]
 
