@@ -286,7 +286,7 @@ class _Operations:
         self._enqueue(key, value, then, after=timedelta(seconds=_DELAYS_S[value]))
 
     def keyed(self, key: int, value: int, then: str) -> None:
-        self._enqueue(key, value, then, after=timedelta(seconds=_DELAYS_S[value]), key=f"k{key}")
+        self._enqueue(key, value, then, after=timedelta(seconds=_DELAYS_S[value]), key=f"k{key}", replace=False)
 
     def appoint(self, key: int, value: int, then: str) -> None:
         now = self._app.now()

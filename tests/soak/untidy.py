@@ -167,7 +167,7 @@ class Books:
     statements: dict[int, tuple[int, int, int]]
 
 
-accounts = app.table(Account, history=timedelta(days=1))
+accounts = app.table(Account, derived=[], history=timedelta(days=1))
 postings, charges = app.table(Posting, references={"account": accounts}), app.table(Charge)
 holds = app.table(Hold, expires="until")
 labels = app.table(Label, references={"hold": holds}, on_delete={"hold": "cascade"})
@@ -275,7 +275,7 @@ def installments_of(operation):
     return [1, 1, operation.cents - 2][: operation.id % 4]
 
 
-@app.job
+@app.job(tries=10)
 async def deliver(operation: Operation) -> str:
     result = await asyncio.to_thread(misbehave, operation.fate)
     sound = operation.model_copy(update={"fate": "sound"})
@@ -306,7 +306,7 @@ async def scan_receipt() -> str:
     return "x" * 3 * LARGE
 
 
-@app.workflow(queued=["paid"])
+@app.workflow(queued=["paid"], on_failure="compensate")
 async def settle(flow: Flow, operation: Operation, paid: int = 0) -> str:
     for cents in installments_of(operation)[paid:]:
         assert await flow.wait("paid", timeout_s=86_400) == cents
@@ -343,13 +343,13 @@ async def take_turn(flow, account):
 
 if IS_MIGRATED:
 
-    @app.workflow(queued=["posted", "memo"])
+    @app.workflow(queued=["posted", "memo"], reuse="same")
     async def tally(flow: Flow, account: int) -> dict[int, int]:
         return await take_turn(flow, account)
 
 else:
 
-    @app.workflow(queued=["posted", "memo"])
+    @app.workflow(queued=["posted", "memo"], reuse="same")
     async def tally(flow: Flow, owner: int) -> dict[int, int]:
         return await take_turn(flow, owner)
 

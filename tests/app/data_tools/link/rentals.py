@@ -31,7 +31,7 @@ def rentals(name="rentals", follows="customer", row=Customer, key="id", version=
 
         app.rename = rename
 
-    @app.job
+    @app.job(reuse="same")
     def remind(note: str) -> None:
         rent.using(key=note).call_sync(note)
 

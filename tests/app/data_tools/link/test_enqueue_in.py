@@ -166,7 +166,7 @@ def test_a_transaction_of_psycopg2_is_refused_in_tests(team):
 def test_keys_and_delays_apply(team):
     with APP.test() as test:
         for _ in range(2):
-            APP.rent.using(key="k", after=timedelta(hours=1)).enqueue_in(team.connection, "a")
+            APP.rent.using(key="k", after=timedelta(hours=1), replace=False).enqueue_in(team.connection, "a")
         assert APP.rented() == []
         test.advance(hours=1)
         assert APP.rented() == ["a"]

@@ -1,4 +1,4 @@
-"""Calls in the outbox from code that is older or newer than the app's."""
+"""Calls in the outbox from code that is older or newer than the app's, while a table finishes its own `upgrade`."""
 
 from dataclasses import make_dataclass
 from enum import IntEnum
@@ -9,6 +9,8 @@ import pytest
 from ropewalk import App, Flow
 from tests.app.data_tools.link.conftest import OUTBOX
 from tests.waiting import until_sync
+
+pytestmark = pytest.mark.usefixtures("table_options")
 
 PLAIN = make_dataclass("Seat", [("id", int), ("price", int, 20)])
 MODEL = pydantic.create_model("Seat", id=(int, ...), price=(int, 20))
@@ -35,7 +37,7 @@ def shop(upgrade=None, *, row=PLAIN, version=1, rules=0, sizes="SMALL LARGE", **
         seats.add(row(id=number, price=size.value))
         return rules
 
-    @app.job
+    @app.job(reuse="same")
     def charge(seat: row) -> None:
         add.call_sync(seat)
 

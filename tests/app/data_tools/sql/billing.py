@@ -10,6 +10,7 @@ import msgspec
 import pydantic
 
 from ropewalk import App
+from ropewalk.app import Migration
 
 ODD_NAME = "a'); drop table x; %s $1"
 
@@ -55,14 +56,14 @@ class Visit(msgspec.Struct, tag=True, rename={"text": ODD_NAME, "email": "eMail"
     level: Literal[1, 2] = 1
 
 
-def with_cents(row):
-    return {**row, "cents": int(Decimal(row["amount"]) * 100)}
+def with_cents(amount: Decimal):
+    return {"cents": int(amount * 100)}
 
 
-def billing(row=Entry, *, name="billing", visits=False, private=("iban",), **migration):
-    app = App(name, partitions=2)
+def billing(row=Entry, *, name="billing", visits=False, private=("iban",), migrations=()):
+    app = App(name, partitions=2, migrations=migrations)
     key = "account", "number"
-    entries = app.table(row, name="Entry", key=key, partition_by="account", private=private, **migration)
+    entries = app.table(row, name="Entry", key=key, partition_by="account", private=private)
     entries.index("account", order="-amount")
     samples = app.table(Sample, partition_by="id")
 
@@ -102,5 +103,7 @@ APP = billing()
 OTHER = billing(name="other")
 VISITS = billing(visits=True)
 DISCREET = billing(private=("iban", "memo"))
-MIGRATED = billing(NewEntry, renamed={"memo": "note"}, upgrade=with_cents)
+MIGRATED = billing(
+    NewEntry, migrations=[Migration(1, "Entry", name="NewEntry", renamed={"memo": "note"}, convert=with_cents)]
+)
 HIDDEN_KEY = billing(private=("iban", "number"))

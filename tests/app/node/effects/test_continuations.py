@@ -179,8 +179,8 @@ def test_large_arguments_and_signals_carry_over_and_count_only_for_the_run_that_
             run.answer_sync("more", "c" * 400_000)
 
 
-def to_cents(budget):
-    return {"amount": str(Decimal(budget["amount"]) * 100)}
+def to_cents(amount: Decimal):
+    return {"amount": amount * 100}
 
 
 def test_migrated_arguments_are_passed_on_and_not_migrated_again():
@@ -189,7 +189,7 @@ def test_migrated_arguments_are_passed_on_and_not_migrated_again():
         class Budget:
             amount: Decimal
 
-        app = App("budgets", migrations=[Migration(1, "Budget", upgrade=to_cents, raw=True)] * is_new)
+        app = App("budgets", migrations=[Migration(1, "Budget", convert=to_cents)] * is_new)
 
         @app.workflow
         async def spend(flow: Flow, budget: Budget, left: int) -> Decimal:

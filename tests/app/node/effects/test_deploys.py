@@ -23,7 +23,7 @@ def release(**options):
     async def note(version: int) -> None:
         versions.append(version)
 
-    @app.workflow(**options)
+    @app.workflow(reuse="same", on_failure="compensate", **options)
     async def order(flow: Flow) -> None:
         await flow.sleep(60)
         await flow.do(note, flow.version)
@@ -91,7 +91,7 @@ def charging(change, keys, *, tries=2):
 
     step = app.job(charge) if change == "job" else charge
 
-    @app.workflow
+    @app.workflow(reuse="same", on_failure="compensate")
     async def order(flow: Flow) -> None:
         if change != "dropped":
             await flow.do(step, 7 if change == "mended" else 5, key="other" * (change == "key"), tries=tries)
@@ -140,12 +140,12 @@ class Price:
     amount: int
 
 
-def to_cents(fields):
-    return {"amount": 100 * fields["amount"]}
+def to_cents(amount: int):
+    return {"amount": 100 * amount}
 
 
-def refunding(refunds, migrations=(), edition=None, **options):
-    app = App("shop", edition=edition, migrations=migrations)
+def refunding(refunds, migrations=(), **options):
+    app = App("shop", migrations=migrations)
 
     async def charge(amount: int) -> None: ...
 
@@ -161,16 +161,15 @@ def refunding(refunds, migrations=(), edition=None, **options):
     return app, order
 
 
-@pytest.mark.parametrize("options", [{}, {"version": 1}, {"edition": 2027}], ids=str)
-def test_an_undo_with_migrated_arguments_is_an_incident_or_with_a_version_waits_to_be_accepted(options):
+@pytest.mark.parametrize("options", [{}, {"version": 1}], ids=str)
+def test_an_undo_with_migrated_arguments_waits_to_be_accepted(options):
     app, order = refunding(refunds := [], **options)
     with app.test() as test:
         id_ = order.start_sync(Price(5)).id
-        test.restart(refunding(refunds, [Migration(1, "Price", upgrade=to_cents, raw=True)], **options)[0])
+        test.restart(refunding(refunds, [Migration(1, "Price", convert=to_cents)], **options)[0])
         settle(test)
-        if options:
-            operate(test, id_, What.RETRIED)
-            assert (view(test, id_).summary.state, refunds) == (State.STUCK, [])
-            operate(test, id_, What.RETRIED, accepts=True)
-        assert [each.kind for each in view(test, id_).incidents] == ([] if options else ["changed_undo"])
+        operate(test, id_, What.RETRIED)
+        assert (view(test, id_).summary.state, refunds) == (State.STUCK, [])
+        operate(test, id_, What.RETRIED, accepts=True)
+        assert not view(test, id_).incidents
     assert refunds == [500]

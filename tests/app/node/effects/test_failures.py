@@ -17,7 +17,7 @@ from tests.waiting import Wait
 both_forms = pytest.mark.parametrize("as_job", [False, True])
 
 
-def shop(body, *, as_job=False, **options):
+def shop(body, *, as_job=False, on_failure="compensate"):
     app, bugs, tries, effects = App("shop"), {"label"}, [], []
 
     async def charge() -> None:
@@ -34,12 +34,12 @@ def shop(body, *, as_job=False, **options):
 
     step = app.job(label, tries=2) if as_job else label
 
-    @app.workflow(**options)
+    @app.workflow(reuse="same", on_failure=on_failure)
     async def order(flow: Flow) -> None:
         await flow.sleep(0.001, key="first")
         await body(flow, s)
 
-    @app.workflow
+    @app.workflow(on_failure=on_failure)
     async def parent(flow: Flow) -> None:
         await flow.do(order)
 

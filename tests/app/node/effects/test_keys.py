@@ -19,6 +19,7 @@ from tests.waiting import Wait
 
 def shop(*, as_job=False, **options):
     app, keys, incarnations = App("shop"), [], []
+    options = {"reuse": "same"} | options
 
     async def note() -> None:
         keys.append(this_step().key)
@@ -193,7 +194,7 @@ def test_an_undo_has_its_steps_key_and_result_and_keeps_its_own_key_in_a_retry(j
 
     step, undo = (app.job(f, tries=1) if role in jobs else f for role, f in (("step", pay), ("undo", refund)))
 
-    @app.workflow
+    @app.workflow(reuse="same", on_failure="compensate")
     async def order(flow: Flow) -> None:
         await flow.sleep(1)
         await flow.do(step, is_lost, undo=undo, tries=1)

@@ -26,7 +26,7 @@ def test_runs_are_selected_by_workflow_step_and_state(monkeypatch):
 
     app.workflow(body, name="order", on_failure="stuck", version=2)
     app.workflow(body, name="gift", on_failure="stuck")
-    app.workflow(body, name="sample")
+    app.workflow(body, name="sample", on_failure="compensate")
     runs = {"ol1": "order", "ol2": "order", "op": "order", "gl": "gift", "gp": "gift", "sl": "sample", "sp": "sample"}
 
     @with_console(app.service())

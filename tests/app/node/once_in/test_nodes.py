@@ -128,7 +128,7 @@ def test_a_keyed_start_that_is_resent_after_a_restore_of_the_app_does_not_write_
     async def child(flow: Flow, note: str) -> int:
         return await flow.do(grandchild, note)
 
-    @app.workflow
+    @app.workflow(reuse="same")
     async def order(flow: Flow, note: str) -> list[int]:
         return [await flow.do(each, note) for each in (plain, step, child)]
 

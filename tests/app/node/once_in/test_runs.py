@@ -8,6 +8,7 @@ import psycopg
 import pytest
 
 from ropewalk import App, Flow, Refuse, this_step
+from ropewalk.app import Migration
 from ropewalk.app.errors import AppUsageError
 from ropewalk.app.node.once_in.identities import row_id
 from ropewalk.coordination.workflows.flow import StepIdentity
@@ -28,13 +29,13 @@ def shop(url):
         if app.results.count(result) == 1:
             raise ConnectionError
 
-    app.sell = app.job(name="sell")(plain)
+    app.sell = app.job(name="sell", reuse="same")(plain)
 
     @app.workflow
     async def child(flow: Flow) -> None:
         await flow.do(plain, "child")
 
-    @app.workflow
+    @app.workflow(reuse="same")
     async def order(flow: Flow) -> None:
         await flow.do(plain, "plain", undo=plain)
         await flow.do(app.sell, "job", undo=app.sell)
@@ -111,9 +112,9 @@ def test_work_that_a_restore_of_the_app_repeats_writes_nothing_but_a_resent_star
 
 
 def test_a_result_outlives_a_deploy_and_an_unreadable_one_repeats_nothing(sql):
-    def version(field, **migration):
-        app, row = App("shop"), make_dataclass("Receipt", [("id", int), (field, int)])
-        app.table(row, **migration)
+    def version(field, *migrations):
+        app, row = App("shop", migrations=migrations), make_dataclass("Receipt", [("id", int), (field, int)])
+        app.table(row)
 
         def take(connection):
             return row(sell(connection, "a"), 7)
@@ -128,8 +129,8 @@ def test_a_result_outlives_a_deploy_and_an_unreadable_one_repeats_nothing(sql):
 
         return app, work, take
 
-    def to_cents(row):
-        return row | {"cents": 100 * row["cents"]}
+    def to_cents(amount: int):
+        return {"cents": 100 * amount}
 
     old, work, take = version("amount")
     with old.test() as test:
@@ -137,7 +138,7 @@ def test_a_result_outlives_a_deploy_and_an_unreadable_one_repeats_nothing(sql):
         take.__annotations__["return"] = list[str]
         with pytest.raises(AppUsageError, match="Deploy code that reads it"):
             test.advance(minutes=1)
-        new, work, _ = version("cents", renamed={"amount": "cents"}, upgrade=to_cents)
+        new, work, _ = version("cents", Migration(1, "Receipt", convert=to_cents, dropped=["amount"]))
         test.restart(new)
         assert (work.run_with_id(id_).result_sync(), sales(sql)) == (700, ["a"])
 

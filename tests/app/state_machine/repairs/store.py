@@ -45,8 +45,8 @@ class Invoice:
     note: str = ""
 
 
-def store(invoice=Invoice, **options):
-    app = App("store")
+def store(invoice=Invoice, migrations=(), **options):
+    app = App("store", migrations=migrations)
     customers = app.table(Customer, private=["iban"])
     customers.unique("number")
     references = {"customer": customers, "parent": "self", "payer": customers}

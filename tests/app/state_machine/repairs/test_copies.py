@@ -28,17 +28,17 @@ def shop(amount, kind, secret, migrations=()):
 
     async def charge(account: str, total: kind) -> None: ...
 
-    @app.workflow
+    @app.workflow(reuse="same")
     async def fulfil(flow: Flow, id: str) -> None:
         order = await flow.do(load, id)
         await flow.do(charge, getattr(order, secret), getattr(order, amount))
         await flow.wait("keep", timeout_s=3_600)
 
-    @app.workflow
+    @app.workflow(reuse="same")
     async def review(flow: Flow, order: row) -> None:
         await flow.sleep(3_600)
 
-    @app.job
+    @app.job(reuse="same")
     async def remind(due: list[row]) -> None: ...
 
     @app.command
@@ -51,14 +51,12 @@ def shop(amount, kind, secret, migrations=()):
     return app
 
 
-def in_cents(read):
-    def upgrade(row):
-        return {"id": row["id"], "cents": int(read(row["price"]) * 100), "account": row["iban"]}
-
-    return shop("cents", int, "account", [Migration(1, "Order", upgrade=upgrade)])
+def in_cents(price: Decimal, iban: str):
+    return {"cents": int(price * 100), "account": iban}
 
 
-FIRST, RIGHT, WRONG = shop("price", Decimal, "iban"), in_cents(Decimal), in_cents(lambda text: text)
+FIRST = shop("price", Decimal, "iban")
+RIGHT = shop("cents", int, "account", [Migration(1, "Order", convert=in_cents, dropped=["price", "iban"])])
 
 
 @pytest.fixture(scope="module")
@@ -91,8 +89,7 @@ def test_a_table_that_is_named_like_a_keyword_gets_advice(cli):
 
 
 @pytest.mark.parametrize("check", ["schema", "workflow"])
-def test_checks_refuse_a_repeated_decimal_and_show_values_without_secrets_on_request(cli, check):
-    assert "multiplies" in cli(check, "check", f"{__name__}:WRONG", code=1)
+def test_checks_show_values_without_secrets_on_request(cli, check):
     assert "500" not in cli(check, "check", f"{__name__}:RIGHT")
     output = cli(check, "check", f"{__name__}:RIGHT", "--samples")
     assert ("would be (…, 500)" in output, "DE89" in output) == (True, False)

@@ -3,6 +3,7 @@
 import asyncio
 import time
 from dataclasses import dataclass
+from decimal import Decimal
 from functools import partial
 from pathlib import Path
 from typing import Annotated
@@ -11,6 +12,7 @@ import msgspec
 import pytest
 
 from ropewalk import Refuse, open_engine
+from ropewalk.app import Migration
 from ropewalk.app.data_tools.imports.runs import ImportRun, Intent
 from ropewalk.app.database.messages import Call
 from ropewalk.app.database.store.keys import END
@@ -79,8 +81,8 @@ class Taxed(Invoice):
     tax: int = 19
 
 
-def in_cents(row):
-    return row | {"total": "1250"}
+def in_cents(total: Decimal):
+    return {"total": 100 * total}
 
 
 def test_an_undo_follows_a_new_field_but_no_upgrade(tmp_path):
@@ -96,7 +98,7 @@ def test_an_undo_follows_a_new_field_but_no_upgrade(tmp_path):
     deploy = partial(play, engine=f"sqlite:{tmp_path}", run=asyncio.run)
     ids = deploy(repaired)
     last = deploy(undo, code=store(Taxed))
-    deploy(refuse, code=store(Taxed, upgrade=in_cents))
+    deploy(refuse, code=store(Taxed, [Migration(1, "Taxed", convert=in_cents)]))
 
 
 @dataclass

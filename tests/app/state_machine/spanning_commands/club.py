@@ -77,7 +77,7 @@ def set_fee(id: str, other: str, amount: int) -> None:
 
 @app.command
 def pay_later(by: str, id: str, other: str, hours: int) -> str:
-    return pay.using(after=timedelta(hours=hours), key=f"{id} {other}").enqueue(id, other, hours + 1)
+    return pay.using(after=timedelta(hours=hours), key=f"{id} {other}", replace=False).enqueue(id, other, hours + 1)
 
 
 @app.command
@@ -88,15 +88,15 @@ def cancel(run: str) -> None:
 @app.command
 def tick(hours: int = 0) -> None:
     fees.put(Fee("ticks", fees["ticks"].amount + 1 if "ticks" in fees else 1))
-    tick.using(after=timedelta(hours=hours), key="tick").enqueue(hours)
+    tick.using(after=timedelta(hours=hours), key="tick", replace=False).enqueue(hours)
 
 
-@app.job
+@app.job(reuse="same")
 async def greet(id: str) -> str:
     return f"Hello, {id}"
 
 
-@app.workflow
+@app.workflow(reuse="same")
 async def welcome(flow: Flow, id: str) -> str:
     return await flow.do(greet, id)
 

@@ -59,7 +59,9 @@ def tip(home: Name, payee: Name) -> None:
 
 @command
 def tip_later(home: Name, payer: Name, after_ms: Literal[0, 20, 3_600_000], has_key: bool) -> str:
-    later = tip.using(after=timedelta(milliseconds=after_ms), key=payer if has_key else None)
+    later = tip.using(after=timedelta(milliseconds=after_ms))
+    if has_key:
+        later = later.using(key=payer, replace=False)
     account(payer).timer = later.enqueue(payer, home)
     return account(payer).timer
 
@@ -97,7 +99,7 @@ def set_fee(home: Name, amount: Literal[1, 2, 3]) -> int:
     return len(fees)
 
 
-@app.job
+@app.job(reuse="same")
 async def notify(name: str) -> None: ...
 
 

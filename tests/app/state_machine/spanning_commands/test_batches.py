@@ -2,9 +2,13 @@
 
 import asyncio
 import random
+from collections import defaultdict
 from dataclasses import dataclass
 
+import pytest
+
 from ropewalk import App, Refuse
+from ropewalk.app.callables.calls import dispatcher
 from ropewalk.app.state_machine.machine import AppMachine
 from ropewalk.storage.memory import MemoryEngine
 from tests.console.consoles import consoled
@@ -16,12 +20,12 @@ class Member:
     email: str
 
 
-def club(*, is_of_0_3_0=False):
-    app = App("club", partitions=4 if is_of_0_3_0 else 1)
+def club(*, is_hinted=False):
+    app = App("club", partitions=4 if is_hinted else 1)
     members = app.table(Member)
     members.unique("email")
 
-    @app.command(partition_by="id" if is_of_0_3_0 else None)
+    @app.command(partition_by="id" if is_hinted else None)
     def join(id: int, email: str, sponsor: int = 0) -> None:
         if sponsor < 0:
             raise ValueError(sponsor)
@@ -52,10 +56,21 @@ def test_conflicting_rows_have_the_same_results_on_any_number_of_partitions_also
     assert asyncio.run(results(club(), 8, *batches)) == expected
 
 
-def test_an_import_resumes_after_partition_by_was_removed():
+@pytest.mark.parametrize("is_hinted", [False, True])
+def test_an_import_resumes_whose_commands_have_run_in_their_own_homes(is_hinted, monkeypatch):
+    async def by_own_home(node, batch):
+        """Route as release 0.9.0 did for commands with `partition_by` in an `App(partitions=…)`."""
+        routed = defaultdict(list)
+        for entry in batch.remaining():
+            routed[entry.command.home_of(entry.call, node.partitioning)].append(entry)
+        return routed
+
     engine, rows = MemoryEngine(), [{"id": number, "email": str(number)} for number in range(20)]
-    asyncio.run(results(club(is_of_0_3_0=True), None, rows[:10], engine=engine))
-    [resumed] = asyncio.run(results(club(), None, rows, engine=engine))
+    with monkeypatch.context() as patch:
+        patch.setattr(dispatcher, "_by_home", by_own_home)
+        patch.setattr(dispatcher, "_with_batch_key", lambda entry: entry)
+        asyncio.run(results(club(is_hinted=True), None, rows[:10], engine=engine))
+    [resumed] = asyncio.run(results(club(is_hinted=is_hinted), None, rows, engine=engine))
     assert resumed == [{"reply": None, "is_repeat": True}] * 10 + [{"reply": None}] * 10
 
 

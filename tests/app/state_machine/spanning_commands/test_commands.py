@@ -77,7 +77,7 @@ def bank(partitions=1):
 
     @command
     def pay_later(id: str, other: str, minutes: int) -> str:
-        return tip.using(after=timedelta(minutes=minutes), key=f"{other}{minutes}").enqueue(other, id)
+        return tip.using(after=timedelta(minutes=minutes), key=f"{other}{minutes}", replace=False).enqueue(other, id)
 
     @command
     def tip(id: str, other: str) -> None:
@@ -103,8 +103,6 @@ def bank(partitions=1):
     def emails(id: str, other: str) -> list[str | None]:
         return [each.row and each.row.email for each in customers.history(other)]
 
-    for function in app.code.commands.values():
-        function.is_partition_local = False
     return SimpleNamespace(**locals())
 
 

@@ -14,6 +14,7 @@ import msgspec
 import pytest
 
 from ropewalk import App, Refuse
+from ropewalk.app import Migration
 from ropewalk.app.data_tools.exports.copies import AppCopy
 from ropewalk.app.data_tools.exports.rehearsal import rehearse
 from ropewalk.app.database.key_placement.placement import owner_of
@@ -34,8 +35,9 @@ TOKEN = ("token", UUID, field(default_factory=uuid4))
 HOMES = range(6)
 
 
-def release(*fields, unique=True, share=False, reminds=True, options=None, **changes):
-    app, row = App("shop", **options or {}), make_dataclass("Row", [("id", int), ("seat", int), *fields])
+def release(*fields, unique=True, share=False, reminds=True, options=None, convert=None, **changes):
+    app = App("shop", migrations=[Migration(1, "Row", convert=convert)] if convert else [], **options or {})
+    row = make_dataclass("Row", [("id", int), ("seat", int), *fields])
     table = app.table(row, **{"history": timedelta(days=1)} | changes)
     ordered, by_seat = table.index("seat", name="ordered"), unique and table.unique("seat")
     if share:
@@ -61,17 +63,17 @@ def release(*fields, unique=True, share=False, reminds=True, options=None, **cha
 
         @app.command(partition_by="home")
         def remind(home: int, other: int) -> None:
-            remind.using(after=timedelta(days=1), key="k").enqueue(other, home)
+            remind.using(after=timedelta(days=1), key="k", replace=False).enqueue(other, home)
 
     return SimpleNamespace(**locals())
 
 
-def mirrored(row):
-    return {**row, "seat": 40 - row["seat"]}
+def mirrored(seat: int):
+    return {"seat": 40 - seat}
 
 
-def shuffled(row):
-    return {**row, "seat": uuid4().int >> 70}
+def shuffled():
+    return {"seat": uuid4().int >> 70}
 
 
 def fill(code, rows=12):
@@ -135,13 +137,13 @@ def _small_steps(monkeypatch):
 
 
 @pytest.mark.parametrize("replicated", [False, True])
-@pytest.mark.parametrize("change", ["index", "upgrade", "default", "impure", "skipped", "move", "move back"])
+@pytest.mark.parametrize("change", ["index", "convert", "default", "impure", "skipped", "move", "move back"])
 @pytest.mark.parametrize("seed", range(2))
 def test_a_rolling_deploy_under_writes_and_crashes_leaves_whole_indexes_and_equal_copies(seed, change, replicated):
     random, old = Random(seed), release(unique=change != "index", replicated=replicated != (change == "move"))
-    upgrade = {"upgrade": mirrored, "impure": shuffled}.get(change)
+    convert = {"convert": mirrored, "impure": shuffled}.get(change)
     new = release(
-        *[TOKEN] * (change == "default"), upgrade=upgrade, replicated=replicated, options={"schema_version": 3}
+        *[TOKEN] * (change == "default"), convert=convert, replicated=replicated, options={"schema_version": 3}
     )
     with old.app.test(partitions=3, now=NOW) as test:
         fill(old)
@@ -194,10 +196,10 @@ def test_an_unreadable_row_is_replaced_from_any_partition_and_frees_its_values(m
     if kind == "misfit":
         monkeypatch.setattr("ropewalk.app.state_machine.deploys.deploy_checks.rows_to_check", lambda *_: ())
 
-        def divided(row):
-            return {**row, "seat": 60 // row["seat"]}
+        def divided(seat: int):
+            return {"seat": 60 // seat}
 
-        new = release(upgrade=divided)
+        new = release(convert=divided)
     with old.app.test(partitions=3) as test:
         fill(old, 3)
         test.restart(new.app)
@@ -237,7 +239,11 @@ def test_earlier_code_finds_no_false_absence_in_a_unique_index_that_another_part
         assert back.holder.call_sync(seat, seat) == 50
 
 
-def test_no_partition_can_skip_an_upgrade():
+@pytest.mark.usefixtures("table_options")
+def test_no_partition_can_skip_a_tables_own_upgrade():
+    def mirrored(row):
+        return {**row, "seat": 40 - row["seat"]}
+
     old, new, later = release(), release(upgrade=mirrored), release(options={"schema_version": 2})
     with old.app.test(partitions=3) as test:
         fill(old, 1)
@@ -327,7 +333,7 @@ def test_a_schema_check_names_duplicates_in_two_partitions():
 
 
 @pytest.mark.parametrize("tenant", range(4))
-def test_a_program_of_0_3_0_sends_no_reports_and_keeps_its_idempotency_keys_when_it_drops_its_number(tenant):
+def test_a_program_keeps_its_idempotency_keys_when_it_drops_its_number(tenant):
     old, later = (
         release(*each, unique=False, partition_by="id", options={"partitions": 3}) for each in ([], [TOKEN])
     )
@@ -335,7 +341,6 @@ def test_a_program_of_0_3_0_sends_no_reports_and_keeps_its_idempotency_keys_when
         fill(old, 4)
         old.remind.call_sync(tenant, tenant)
         test.restart(later.app)
-        assert not any(each.mailbox.counts().sent for each in test._machines)
         test.restart((new := release(TOKEN)).app)
         for home in HOMES:
             new.remind.call_sync(home, tenant)
@@ -360,7 +365,7 @@ def test_on_a_node_calls_wait_for_a_rebuild_or_a_move_and_no_duplicate_gets_in()
         engine, old = MemoryEngine(), release()
         async with old.app.open(engine, partitions=3):
             await asyncio.gather(*[old.put.call(each, each, each) for each in range(12)])
-        for new in release(upgrade=mirrored), release(upgrade=mirrored, replicated=True):
+        for new in release(convert=mirrored), release(convert=mirrored, replicated=True):
             async with new.app.open(engine):
                 calls = [new.put.call(each, 100 + each, 40 - each) for each in range(12)]
                 assert {each.code for each in await asyncio.gather(*calls, return_exceptions=True)} == {"exists"}

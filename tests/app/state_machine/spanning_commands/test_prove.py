@@ -52,12 +52,13 @@ def test_a_seed_repeats_its_run_though_the_app_draws_secrets():
     assert first == second
 
 
-@pytest.mark.parametrize(
-    ("app", "advice"), [(tokens_app(time.time_ns), "app.now"), (tokens_app(partitions=2), "Remove that argument")]
-)
-def test_an_app_that_has_no_serial_run_is_refused(app, advice):
-    with pytest.raises(Rejected, match=advice):
-        run_concurrently(app, 0, partitions=2)
+def test_an_app_that_has_no_serial_run_is_refused():
+    with pytest.raises(Rejected, match=r"app\.now"):
+        run_concurrently(tokens_app(time.time_ns), 0, partitions=2)
+
+
+def test_an_app_that_fixes_its_number_of_partitions_is_proved_too():
+    assert isinstance(run_concurrently(tokens_app(partitions=2), 0, partitions=3), Passed)
 
 
 def test_a_failure_prints_the_command_that_repeats_it():

@@ -13,6 +13,7 @@ import msgspec
 import pytest
 
 from ropewalk import App
+from ropewalk.app import Migration
 from ropewalk.app.database.key_placement.placement import Content, owner_of
 from ropewalk.app.database.store import read_snapshots
 from ropewalk.app.database.store.keys import END, encode_key
@@ -300,9 +301,9 @@ async def test_a_live_query_does_not_wait_for_one_whose_partition_is_down(b):
 
 @pytest.mark.parametrize("layout", LAYOUTS[:2])
 def test_rows_are_migrated_as_their_own_partition_would(layout, monkeypatch):
-    def version(name, **options):
-        app, row = App("shop"), make_dataclass("Item", [("id", int), (name, int)])
-        items = app.table(row, history=timedelta(days=1), **options)
+    def version(name, *migrations):
+        app, row = App("shop", migrations=migrations), make_dataclass("Item", [("id", int), (name, int)])
+        items = app.table(row, history=timedelta(days=1))
 
         @app.command(partition_by="id")
         def put(id: int, value: int) -> None:
@@ -321,7 +322,7 @@ def test_rows_are_migrated_as_their_own_partition_would(layout, monkeypatch):
             for value in 1, 2:
                 await asyncio.gather(*[put.call(id_, value) for id_ in IDS])
         monkeypatch.setattr(LockParticipant, "has_outdated_locks", property(lambda self: self.placement.own >= 2))
-        app, _, values = version("cents", renamed={"price": "cents"})
+        app, _, values = version("cents", Migration(1, "Item", renamed={"price": "cents"}))
         async with running(app, layout, engine) as replicas:
             await passed(0.2)
             for home in IDS:
@@ -362,30 +363,6 @@ def test_in_a_test_invariants_rows_and_live_queries_cover_all_partitions():
         assert ([each.id for each in test.rows(b.accounts)], test.rows(b.fees)) == (sorted(IDS), [Fee(A)])
         with pytest.raises(AssertionError, match="no_money_is_lost"):
             b.add.call_sync(D, {D: 1})
-
-
-def test_the_invariants_and_scans_of_a_program_for_release_0_3_see_one_partition():
-    app = App("bank", partitions=4)
-    fees = app.table(Fee, partition_by="id")
-
-    @app.command(partition_by="id")
-    def put(id: int) -> None:
-        fees.put(Fee(id))
-
-    @app.query(partition_by="id")
-    def listed(id: int) -> list[Fee]:
-        return list(fees)
-
-    @app.invariant
-    def each_has_one() -> bool:
-        return len(fees) <= 1
-
-    with app.test() as test:
-        for id_ in IDS:
-            put.call_sync(id_)
-        assert (listed.call_sync(C), len(test.rows(fees))) == ([Fee(C)], 4)
-        with pytest.raises(AssertionError, match="each_has_one"):
-            put.call_sync(100)
 
 
 @pytest.mark.parametrize(

@@ -16,11 +16,11 @@ from tests.app.state_machine.spanning_commands.test_commands import NAMES, until
 app = App("relays")
 
 
-@app.job
+@app.job(reuse="same")
 def remind() -> None: ...
 
 
-@app.workflow
+@app.workflow(reuse="same")
 async def approval(flow: Flow) -> str:
     return await flow.wait("decision", timeout_s=3_600)
 

@@ -331,7 +331,7 @@ async def test_live_queries_miss_no_change_and_repeat_none(b):
 
 
 @on_nodes(1, partitions=2)
-async def test_partition_local_queries_run_at_the_present_owner(b):
+async def test_a_scan_finds_a_row_during_and_after_its_move(b):
     async def scan(_):
         for id_ in IDS:
             assert await b.scanned.call(id_) == [0]

@@ -127,7 +127,7 @@ def test_idempotency_keys_hold_if_the_number_is_then_set_in_the_code(tmp_path):
 
         @app.command(partition_by="id")
         def remind(id: str) -> str:
-            return remind.using(after=timedelta(days=1), key=id).enqueue(id)
+            return remind.using(after=timedelta(days=1), key=id, replace=False).enqueue(id)
 
         return app, remind
 
@@ -135,8 +135,9 @@ def test_idempotency_keys_hold_if_the_number_is_then_set_in_the_code(tmp_path):
         ids = []
         for count in 1, 2, 4:
             app, remind = program(count)
-            async with app.open(f"sqlite:{tmp_path}/{count}"):
+            async with app.open(f"sqlite:{tmp_path}/{count}") as node:
                 ids.append([await remind.call(name) for name in NAMES])
+                await at_rest(node)
             engines = [open_engine(f"sqlite:{tmp_path}/{each}") for each in (count, 2 * count)]
             await split(app.service(), *engines, partitions=2 * count, on_part=lambda _: None)
             for each in engines:

@@ -116,7 +116,7 @@ async def test_the_key_of_a_timer_that_ends_after_a_cancellation_is_free_after_t
 
     @timers.command(partition_by="home")
     def remind(home: str) -> str:
-        return remind.using(after=timedelta(days=1), key=home).enqueue(home)
+        return remind.using(after=timedelta(days=1), key=home, replace=False).enqueue(home)
 
     @timers.command
     def forget(id: str) -> None:

@@ -91,7 +91,7 @@ def test_a_program_that_names_its_partitions_keeps_its_idempotency_keys(is_mixed
 
     @app.command(partition_by="id")
     def remind(id: str) -> str:
-        return ring.using(after=timedelta(days=1), key=id).enqueue(id)
+        return ring.using(after=timedelta(days=1), key=id, replace=False).enqueue(id)
 
     if is_mixed:
 
