@@ -171,9 +171,12 @@ def limit_running(limit_s: float) -> None:
 
 @contextmanager
 def unwatched() -> Iterator[None]:
-    """Stop the clock of this thread's running function during the block."""
+    """Stop the clock of this thread's running function during the block. Raises Interrupted if it is overdue."""
     watch, began_s = _WATCHDOG.running.pop(threading.get_ident(), None), monotonic()
     try:
+        # A function that runs in short slices may release the GIL only here, so the watchdog never finds it running.
+        if watch is not None and began_s >= watch._interrupt_at_s:
+            raise Interrupted
         yield
     finally:
         if watch is not None:

@@ -3,6 +3,7 @@
 import asyncio
 import threading
 from contextlib import suppress
+from time import monotonic
 
 import pytest
 
@@ -46,3 +47,15 @@ def test_a_time_limit_still_ends_a_function_that_has_waited():
 
     with pytest.raises(Interrupted):
         asyncio.run(run_suspendable(lambda: Watch("work", 0.05).run(work)))
+
+
+def test_a_time_limit_ends_a_function_that_the_watchdog_only_finds_waiting(monkeypatch):
+    def work():
+        while monotonic() < ends_s:
+            wait_on_loop(lambda: asyncio.sleep(0))
+        raise SystemExit("The limit was missed.")
+
+    ends_s = monotonic() + 60
+    monkeypatch.setattr(Watch, "_inspect", lambda *_: None)
+    with pytest.raises(Interrupted):
+        asyncio.run(run_suspendable(lambda: Watch("work", 0.001).run(work)))
