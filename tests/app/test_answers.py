@@ -40,7 +40,8 @@ def remind() -> None:
 
 @app.command
 def begin(name: str, key: str | None) -> str:
-    return app.code.functions[name].using(key=key, after=HOUR).enqueue()
+    options = {"replace": False} if key is not None and name in app.code.commands else {}
+    return app.code.functions[name].using(key=key, after=HOUR, **options).enqueue()
 
 
 @shop.command

@@ -11,8 +11,9 @@ from typing import Literal, NamedTuple
 import pytest
 
 from ropewalk import App, Refuse, open_node
+from ropewalk.app import Migration
 from ropewalk.app.node.local_backend import EmbeddedBackend
-from ropewalk.app.state_machine.deploys import migrations
+from ropewalk.app.state_machine.deploys import deploy_checks, migrations
 from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.storage.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
@@ -28,33 +29,42 @@ class Release(NamedTuple):
     plans: int = 1
     has_note: bool = False
     number: int = 1
-    changes: tuple = ()
+    migrations: tuple = ()
 
 
-def next_release(random, last, serial, changes):
+def next_release(random, last, changes):
     """Return a change of the last release. Making the same one again is its rollback, as the guide has it."""
-    last = last._replace(changes=())
+
+    def with_migration(**options):
+        return last._replace(migrations=(*last.migrations, Migration(len(last.migrations) + 1, "Booking", **options)))
+
+    def rescaled(value):
+        return {last.name: value * (101 - last.unit) // last.unit}
+
+    def of_amount(amount: int) -> dict:
+        return rescaled(amount)
+
+    def of_total(total: int) -> dict:
+        return rescaled(total)
+
     match random.choice(changes):
         case "rename":
             name = "total" if last.name == "amount" else "amount"
-            return last._replace(name=name, changes=(("renamed", {last.name: name}),))
-        case "upgrade":
-
-            def upgrade(row):
-                return {**row, last.name: row[last.name] * (101 - last.unit) // last.unit}
-
-            upgrade.__name__ = f"upgrade_{serial}"
-            return last._replace(unit=101 - last.unit, changes=(("upgrade", upgrade),))
+            return with_migration(renamed={last.name: name})._replace(name=name)
+        case "convert":
+            convert = of_amount if last.name == "amount" else of_total
+            return with_migration(convert=convert)._replace(unit=101 - last.unit)
         case "widen":
             return last._replace(plans=last.plans + 1)
-    return last._replace(has_note=not last.has_note, changes=(("dropped", ["note"]),) * last.has_note)
+    return (with_migration(dropped=["note"]) if last.has_note else last)._replace(has_note=not last.has_note)
 
 
 def program(kind, release):
-    app, name, unit = App("shop", schema_version=release.number), release.name, release.unit
+    app = App("shop", schema_version=release.number, migrations=release.migrations)
+    name, unit = release.name, release.unit
     fields = {"id": int, "seat": int, name: (int, 0), "plan": (Literal[tuple(range(release.plans))], 0)}
     row = row_type(kind, "Booking", **fields, **({"note": (str, "")} if release.has_note else {}))
-    bookings = app.table(row, **dict(release.changes))
+    bookings = app.table(row)
     by_seat = bookings.unique("seat")
 
     @app.command
@@ -107,7 +117,7 @@ class Member:
             await self.node.replicas[0].take_lead()
 
 
-async def run_sequence(seed, changes=("rename", "upgrade", "widen", "field"), deploys=5, quiet_s=0):
+async def run_sequence(seed, changes=("rename", "convert", "widen", "field"), deploys=5, quiet_s=0):
     random, shared, model, ids = Random(seed), SharedMemory(), {}, iter(range(1, 10**6))
     members, releases = [Member(shared, [*KINDS][seed % 3]) for _ in range(3)], [Release()]
 
@@ -140,8 +150,8 @@ async def run_sequence(seed, changes=("rename", "upgrade", "widen", "field"), de
         for member in members:
             await deploy(member)
         await traffic(15)
-        for serial in range(deploys):
-            releases.append(next_release(random, releases[-1], serial, changes))
+        for _ in range(deploys):
+            releases.append(next_release(random, releases[-1], changes))
             first, stale, last = random.sample(members, 3)
             await deploy(first)
             await traffic()
@@ -182,9 +192,10 @@ def test_no_sequence_of_deploys_changes_a_value_or_admits_a_duplicate(seed):
 
 
 def test_the_sequences_catch_schemas_without_an_order(monkeypatch):
-    # Once the migration and the waiting copies have ended, only the order of schemas refuses old code.
-    sequence = partial(run_sequence, 0, changes=("upgrade",), deploys=1, quiet_s=30)
+    # Once the migration and the waiting copies have ended, only its number and the order of schemas refuse old code.
+    sequence = partial(run_sequence, 0, changes=("convert",), deploys=1, quiet_s=30)
     run_virtual(sequence())
     monkeypatch.setattr(migrations, "history_with", lambda *_: [])
+    monkeypatch.setattr(deploy_checks, "chain_problems", lambda *_: ())
     with pytest.raises(AssertionError, match=r"^rows keep their meaning"):
         run_virtual(sequence())

@@ -66,7 +66,7 @@ def endings(monkeypatch):
 def bank():
     b = refusing_bank()
 
-    @b.app.job
+    @b.app.job(reuse="same")
     def greet(name: str) -> str:
         return f"Hello, {name}"
 

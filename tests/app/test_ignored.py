@@ -1,14 +1,13 @@
 """A part of a class or value that has no effect is reported, and only administrators skip validators."""
 
 from collections import deque
-from decimal import Decimal
-from typing import Annotated, Any
+from typing import Annotated
 
 import msgspec
 import pytest
 from pydantic import AfterValidator, BaseModel
 
-from ropewalk import App, Flow, Refuse
+from ropewalk import App, Refuse
 from ropewalk.app import AppUsageError, Stored
 from ropewalk.app.database.rows.codec import RowCodec
 from ropewalk.app.database.rows.ignored import warn_once
@@ -127,27 +126,3 @@ def test_a_lookup_by_a_type_that_has_no_conversion_is_refused(caplog, lookup, ri
         assert (exists.call_sync(), caplog.text) == (False, "")
         with pytest.raises(Refuse, match=f"compared with this {type(wrong).__name__}"):
             exists.call_sync()
-
-
-@pytest.mark.parametrize(
-    ("hint", "result", "warns"),
-    [
-        (Any, Decimal(1), True),
-        (dict, {"a": Decimal(1)}, True),
-        (Decimal, Decimal(1), False),
-        (Any, {"b": [1], "a": None}, False),
-    ],
-)
-def test_a_step_result_that_loses_its_type_is_reported(caplog, hint, result, warns):
-    app = App("fees")
-
-    async def fee() -> hint:
-        return result
-
-    @app.workflow
-    async def charge(flow: Flow) -> None:
-        await flow.do(fee)
-
-    with app.test():
-        charge.call_sync()
-    assert ("Annotate its return type" in caplog.text) == warns

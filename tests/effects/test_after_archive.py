@@ -44,7 +44,7 @@ def shop(*, after_archive=True, on_effect=lambda: None):
     async def child(flow: Flow, id: int) -> None:
         await flow.do(function, id)
 
-    @app.workflow
+    @app.workflow(reuse="same")
     async def order(flow: Flow, step: str) -> None:
         target = {"function": function, "held": held, "plain": plain, "child": child}[step]
         await flow.do(target, 1, undo=plain if step == "plain" else function, after_archive=step != "held")
