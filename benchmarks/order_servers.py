@@ -11,7 +11,6 @@ from unittest.mock import patch
 
 import msgspec
 import psycopg
-from ropewalk.app.store.schema import SCHEMA
 
 from benchmarks.debian import program
 from benchmarks.filling import filling
@@ -20,6 +19,7 @@ from benchmarks.order_callers import INSERT
 from benchmarks.rows import postgresql
 from benchmarks.serving import Served, served
 from ropewalk.advice.measurement.postgresql import address
+from ropewalk.app.database.store.schema import SCHEMA
 
 PATIENT = {"Ropewalk-Deadline": "60"}
 

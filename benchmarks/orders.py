@@ -10,10 +10,9 @@ from decimal import Decimal
 from enum import StrEnum
 from typing import Any
 
-from ropewalk.app.transactions.transaction import current
-
 from ropewalk import App
 from ropewalk.app import Migration
+from ropewalk.app.database.transactions.transaction import current
 
 RELEASE = int(os.environ.get("BENCH_RELEASE", "0"))
 INDEX = os.environ.get("BENCH_INDEX", "")

@@ -10,9 +10,8 @@ import time
 from itertools import count
 from random import Random
 
-from ropewalk.http.client import connect
-
 from benchmarks.http_callers import print_result
+from ropewalk.http.clients.client import connect
 from ropewalk.systems.payments.client import CREATE_TRANSFERS, Transfer, Transfers
 
 _ACCOUNTS = int(os.environ["BENCH_ACCOUNTS"])

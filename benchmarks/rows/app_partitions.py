@@ -12,7 +12,6 @@ from random import Random
 from statistics import median
 
 import psycopg
-from ropewalk.app.keys import encode_key
 
 from benchmarks import accounts
 from benchmarks.debian import program
@@ -21,6 +20,7 @@ from benchmarks.measures import PROCESSOR, Measure, Result, Setting
 from benchmarks.rows import postgresql
 from benchmarks.serving import ROOT, Served, served
 from ropewalk.advice.measurement.postgresql import USER, address
+from ropewalk.app.database.store.keys import encode_key
 from ropewalk.core.partitioning import partition_of
 
 _BALANCE = 1_000_000

@@ -19,7 +19,6 @@ from typing import Any
 import msgspec
 import numpy as np
 import psycopg
-from ropewalk.app.schema import SCHEMA
 
 from benchmarks import credits
 from benchmarks.credits_client import commands
@@ -31,6 +30,7 @@ from benchmarks.processes import children_of, processor_s
 from benchmarks.rows import postgresql
 from benchmarks.serving import ROOT, Served, served
 from ropewalk.advice.measurement.postgresql import USER, address
+from ropewalk.app.database.store.schema import SCHEMA
 
 _CUSTOMERS = 10_000
 _UVICORN = ("uvicorn", "--log-level", "warning", "--no-access-log")

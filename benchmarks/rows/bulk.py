@@ -10,13 +10,13 @@ from statistics import median
 from typing import Any
 
 import msgspec
-from ropewalk.app.store.schema import SCHEMA
 
 from benchmarks import people
 from benchmarks.commits import ROOT, baseline_tree
 from benchmarks.filling import filling
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.serving import served
+from ropewalk.app.database.store.schema import SCHEMA
 
 _ROWS, _INDEXED_ROWS, _MANY_ROWS = 1_000_000, 150_000, 10_000_000
 _READ_ROWS = 2_000_000

@@ -15,13 +15,13 @@ from urllib.parse import urlsplit
 
 import httpx
 import numpy as np
-from ropewalk.cli.local_cluster import LocalCluster, local_cluster_of
 
 from benchmarks.batch_client import ACCOUNTS
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.rows.cluster_others import ETCD, POSTGRESQL_BATCH, POSTGRESQL_SINGLE
 from benchmarks.rows.http import latencies_of, open_accounts, send_together, send_transfers
 from benchmarks.rows.http_batches import measures, send_batches
+from ropewalk.cli.launch.local_cluster import LocalCluster, local_cluster_of
 
 CONNECTIONS = 256
 _CALLERS = 2

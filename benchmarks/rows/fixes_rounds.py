@@ -9,13 +9,13 @@ from random import Random
 from typing import Final
 
 import uvloop
-from ropewalk.http.client import connect
 
 from benchmarks.city_rounds import MORNING_MS, REPORT_S, accuracy, city_round, degrees, event_of, fixes_event
 from benchmarks.measures import Measure, Result, Setting
 from ropewalk import open_engine, open_node
 from ropewalk.events import ReceivedEvent
 from ropewalk.events.subscriptions import heard_all
+from ropewalk.http.clients.client import connect
 from ropewalk.runtime.node import Node
 from ropewalk.systems.logistics.arrivals.messages import GetArrival, ListOpen
 from ropewalk.systems.logistics.arrivals.service import ARRIVALS

@@ -10,13 +10,13 @@ from typing import Final
 
 import msgspec
 import uvloop
-from ropewalk.http.client import connect
 
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.rows.fixes import add_geofences
 from benchmarks.rows.http import Done, service
 from ropewalk import open_engine, open_node
 from ropewalk.events.subscriptions import heard_all
+from ropewalk.http.clients.client import connect
 from ropewalk.systems.logistics.places.machine import PutGeofence
 from ropewalk.systems.logistics.places.shapes import Circle
 from ropewalk.systems.logistics.service import logistics_with

@@ -13,7 +13,6 @@ from typing import Any
 
 import numpy as np
 import psycopg
-from ropewalk.app.link.administration import install
 
 from benchmarks.debian import program
 from benchmarks.linked import app, rent
@@ -21,6 +20,7 @@ from benchmarks.measures import Measure, Result, Setting
 from benchmarks.rows.postgresql import PROGRAMS, server
 from benchmarks.serving import Served, served
 from ropewalk.advice.measurement.postgresql import USER
+from ropewalk.app.data_tools.link.administration import install
 
 _CUSTOMERS = 100
 _SAMPLES = 200

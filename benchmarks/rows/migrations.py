@@ -6,17 +6,16 @@ from functools import partial
 from operator import ne
 from statistics import median
 
-from ropewalk.app.deploys.migrations import reconciled
-from ropewalk.app.rows.definitions import StoredTable
-from ropewalk.app.store.schema import Schema
-from ropewalk.core.ordered_store import OrderedStore
-
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.order_callers import AppCaller, SqlCaller, calling
 from benchmarks.order_servers import PATIENT, SETTLE_S, fill_app, filled_postgresql, imported, started, wait_for_pass
 from benchmarks.people import check
 from benchmarks.serving import Served
 from ropewalk.advice.measurement.postgresql import address
+from ropewalk.app.database.rows.definitions import StoredTable
+from ropewalk.app.database.store.schema import Schema
+from ropewalk.app.state_machine.deploys.migrations import reconciled
+from ropewalk.core.lsm.ordered_store import OrderedStore
 
 _BATCH_ROWS = 500
 _SAMPLED_ROWS = 1_000

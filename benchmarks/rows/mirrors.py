@@ -13,10 +13,10 @@ from pathlib import Path
 from statistics import median
 
 import numpy as np
-from ropewalk.app.sql.queries import open_answer
 
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.serving import ROOT, Served, served
+from ropewalk.app.data_tools.sql.queries import open_answer
 
 _CUSTOMERS = 10_000
 _ROWS = 1_000_000

@@ -15,13 +15,12 @@ from signal import Signals
 from statistics import median
 from typing import NamedTuple, Self
 
-from ropewalk.app.store.keys import encode_key
-from ropewalk.cli.launcher import node_engine
-
 from benchmarks import accounts
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.rows.cards import authorise, issue_cards
 from benchmarks.serving import ROOT, Served
+from ropewalk.app.database.store.keys import encode_key
+from ropewalk.cli.launch.launcher import node_engine
 from ropewalk.core.partitioning import partition_of
 from ropewalk.storage.nats.local_servers import LocalServers, Ports
 from ropewalk.systems.payments.ach.samples import CORDAGE, HARBOR

@@ -16,13 +16,13 @@ from typing import NamedTuple
 
 import httpx
 import msgspec
-from ropewalk.cli.launcher import node_engine, node_name
 
 from benchmarks.customers import partitioned
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.paced_callers import PacedCallers, customer
 from benchmarks.processes import processor_s
 from benchmarks.serving import ROOT, Served, served
+from ropewalk.cli.launch.launcher import node_engine, node_name
 from ropewalk.core.partitioning import partition_of
 from ropewalk.host.system import free_ports
 from ropewalk.host.tasks import background_tasks

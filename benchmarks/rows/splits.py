@@ -17,8 +17,6 @@ from typing import Any
 from urllib.parse import urlsplit
 
 import msgspec
-from ropewalk.app.keys import encode_key
-from ropewalk.app.schema import SCHEMA
 
 from benchmarks import meters
 from benchmarks.filling import filling
@@ -26,6 +24,8 @@ from benchmarks.http_callers import Connection
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.rows.scaling import running_cluster
 from benchmarks.serving import Served, served
+from ropewalk.app.database.store.keys import encode_key
+from ropewalk.app.database.store.schema import SCHEMA
 
 _ROWS = 1_000_000
 _PARTITIONS = 8

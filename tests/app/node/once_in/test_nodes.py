@@ -224,7 +224,7 @@ def test_rows_go_30_days_after_their_work_can_no_longer_be_retried(sql, monkeypa
     monkeypatch.setattr(commit_pruning, "_PAGE_ROWS", 4)
     app = App("shop")
 
-    @app.job(tries=1)
+    @app.job(tries=1, reuse="same")
     def work(note: str) -> None:
         sell_once(sql.url, note)
         if note in ("dead", "refused"):
@@ -233,7 +233,7 @@ def test_rows_go_30_days_after_their_work_can_no_longer_be_retried(sql, monkeypa
     async def plain(note: str) -> None:
         sell_once(sql.url, note)
 
-    @app.workflow
+    @app.workflow(reuse="same")
     async def order(flow: Flow, note: str) -> None:
         await flow.do(work, note)
         await flow.do(plain, note)
