@@ -99,7 +99,7 @@ def class_of(library, name, hints, hooks):
     return pydantic.dataclasses.dataclass(cls) if library == "pydantic dataclass" else cls
 
 
-def generated_table(app, name, rng, *, is_first, upgrade):
+def generated_table(app, name, rng, *, is_first, options):
     library, is_nested = (
         rng.choice(["model", "model", "dataclass", "pydantic dataclass", "struct"]),
         rng.random() < 0.3,
@@ -114,14 +114,16 @@ def generated_table(app, name, rng, *, is_first, upgrade):
     inner = class_of(library, name, hints if is_nested else common | hints, hooks)
     outer = class_of(library, f"Outer{name}", common | {"parts": list[inner]}, {}) if is_nested else inner
     rows = [{field: rng.choice(each.values) for field, each in kinds.items()} for _ in range(3)]
-    table = app.table(outer, name=name, upgrade=None if is_nested else upgrade)
+    table = app.table(outer, name=name, **options)
     index = table.index("state") if "state" in kinds and not is_nested else None
     return SimpleNamespace(**locals())
 
 
-def generated_app(seed, *, is_first=False, upgrade=None):
-    app, rng = App("generated"), random.Random(seed)
-    tables = [generated_table(app, f"Row{at}", rng, is_first=is_first, upgrade=upgrade) for at in range(TABLES)]
+def generated_app(seed, *, is_first=False, **app_options):
+    app, rng = App("generated", **app_options), random.Random(seed)
+    # The earlier releases, which run this file as a script, lack the option.
+    options = {} if __name__ == "__main__" else {"derived": []}
+    tables = [generated_table(app, f"Row{at}", rng, is_first=is_first, options=options) for at in range(TABLES)]
 
     @app.command
     def write() -> None:

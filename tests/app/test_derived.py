@@ -378,7 +378,7 @@ def test_an_upgrade_is_stored_as_it_is(kind):
         return row | {"items": row["items"] * 2, "total": row["total"] * 2, "first": 9}
 
     old, new, cart = App("carts"), App("carts"), class_of(kind, "Cart", CART, priced)
-    before, after = old.table(cart), new.table(cart, derived=["total", "edits"], upgrade=doubled)
+    before, after = old.table(cart, derived=[]), new.table(cart, derived=["total", "edits"], upgrade=doubled)
 
     @old.command
     def add() -> None:

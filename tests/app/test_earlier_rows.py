@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from ropewalk.app import Migration
 from ropewalk.app.database.rows.definitions import StoredTable
 from ropewalk.app.database.store.keys import END
 from ropewalk.app.state_machine.deploys.earlier_rows import unconverted_fields
@@ -80,15 +81,21 @@ def test_generated_rows_are_read_as_their_release_read_them(run, release, seed):
         )
         assert b'"tags":["a"' in touched
         assert b"secret" not in touched
+    entries = [Migration(at, each.outer.__name__, convert=lambda: {}) for at, each in enumerate(program.tables, 1)]
+    with (program := generated_app(seed, migrations=entries)).app.open("sqlite:data") as node:
+        program.idle.call_sync()
+        assert "depended on the code" not in " ".join(migrated_machine(program, node).warnings)
+        assert program.read.call_sync() == expected
 
 
 def test_the_upgrade_page_finds_and_mends_what_0_4_0_rewrote(run):
     page, names = (ROOT / "docs/releases/0.5.md").read_text(), {"box": BOX}
     exec(re.search(r"```python mend.py\n(.*?)```", page, re.DOTALL)[1], names)
 
-    def mend(row):
-        mended = names["mend"]({"diagnosis": "", "state": ""} | row)
-        return {name: mended[name] for name in row}
+    def mend(diagnosis: str | None = None, state: str | None = None):
+        fields = {"diagnosis": diagnosis, "state": state}
+        mended = names["mend"](diagnosis or "", state or "")
+        return {name: each for name, each in mended.items() if fields[name] is not None}
 
     def found(machine):
         rows = (row for name in machine.code.tables for row in stored_rows(machine, name))
@@ -103,7 +110,8 @@ def test_the_upgrade_page_finds_and_mends_what_0_4_0_rewrote(run):
     flat = {each.name for each in program.tables if not each.is_nested}
     cells = {cell for cell in damaged if cell.split()[0] in flat and cell.split()[2] in ("diagnosis", "state")}
     assert {cell.split()[2] for cell in cells} == {"diagnosis", "state"}
-    with (program := generated_app(0, upgrade=mend)).app.open("sqlite:data") as node:
+    entries = [Migration(number, name, convert=mend) for number, name in enumerate(sorted(flat), 1)]
+    with (program := generated_app(0, migrations=entries)).app.open("sqlite:data") as node:
         program.touch.call_sync()
         machine, read = migrated_machine(program, node), program.read.call_sync()
         assert {cell: read[cell] for cell in cells} == {cell: right[cell] for cell in cells}

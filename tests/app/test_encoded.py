@@ -210,7 +210,7 @@ def test_a_pair_that_encrypts_is_stored_serialized_and_one_that_formats_is_not(h
     ],
 )
 def test_a_value_that_would_not_come_back_is_refused_by_its_field(hint, value, field):
-    c = clinic(model(hint))
+    c = clinic(model(hint), derived=[])
     with c.app.test() as test:
         with pytest.raises(Refuse, match=f"`{field}` of"):
             c.do(lambda: c.table.add(c.row(id=1, x=value)))
@@ -355,7 +355,8 @@ def test_a_retry_with_an_encrypted_argument_gets_the_first_reply(hint, kind, par
     async def treat(flow: Flow, given: row) -> int:
         return note(given)
 
-    call = getattr(c.app, kind)(treat if kind == "workflow" else note).using(key="once").call_sync
+    options = {} if kind == "command" else {"reuse": "same"}
+    call = getattr(c.app, kind)(**options)(treat if kind == "workflow" else note).using(key="once").call_sync
     with c.app.test(partitions=partitions) as test:
         assert [call(row(id=1, x="secret")) for _ in range(2)] == [1, 1]
         with pytest.raises(Refuse, match="key_reused"):

@@ -145,14 +145,14 @@ def test_a_new_member_rewrites_no_row(before, after, changes):
             "`place.floor` is in a nested class",
         ),
         ([], [("token", UUID, field(default_factory=uuid4))], {}, "the default of `token` comes from a function"),
-        ([], [EUR], {"kind": hooked(lambda _: None), "derived": "currency"}, "a hook or validator may set `currency`"),
+        ([], [EUR], {"kind": hooked(lambda _: None), "derived": []}, "a hook or validator may set `currency`"),
         ([], [EUR], {"kind": model("allow")}, "a row may have `currency` as an extra field"),
         ([], [SECRET], {}, "it has encoded fields"),
         ([], [EUR], {"replicated": True}, "it is replicated"),
     ],
 )
 def test_the_check_says_why_an_addition_needs_a_pass(before, after, changes, reason):
-    with (old := shop(*before, **changes | {"derived": []})).app.test() as test:
+    with (old := shop(*before, **changes)).app.test() as test:
         fill(old, 1)
         assert verdict(test, shop(*after, **changes)).changes == [
             "The rows of Order are migrated.",

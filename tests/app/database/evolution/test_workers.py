@@ -185,7 +185,9 @@ def test_a_job_waits_for_a_leader_that_has_the_function_that_it_calls(kind):
     run_virtual(main())
 
 
-@pytest.mark.parametrize(("options", "is_of_06"), [({"reuse": "new"}, False), ({"queued": ["paid"], "reuse": "same"}, True)])
+@pytest.mark.parametrize(
+    ("options", "is_of_06"), [({"reuse": "new"}, False), ({"queued": ["paid"], "reuse": "same"}, True)]
+)
 def test_a_run_that_an_earlier_release_of_ropewalk_can_t_read_waits_and_uses_no_try(options, is_of_06):
     app = App("shop")
 
