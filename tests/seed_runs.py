@@ -8,8 +8,6 @@ from time import process_time
 
 import click
 
-edition_option = click.option("--edition/--no-edition", default=True, help="Whether the app has edition=2027.")
-
 
 def seeds_command(history_of, help_, verdict, lines_of=lambda history: history.trace):
     """Return the command. Options that are added to it become keywords of `history_of`."""

@@ -30,7 +30,8 @@ for_each_function = pytest.mark.parametrize("function", PAGES, ids=lambda functi
 
 def options_of(function: Callable[..., object]) -> list[str]:
     parameters = inspect.signature(function).parameters.values()
-    return [each.name for each in parameters if each.kind is each.KEYWORD_ONLY]
+    # `edition` is accepted, but has no effect.
+    return [each.name for each in parameters if each.kind is each.KEYWORD_ONLY and each.name != "edition"]
 
 
 def sections_of(option: str, page: str) -> list[str]:
