@@ -111,5 +111,3 @@ def test_a_table_that_names_something_else_than_a_command_is_found() -> None:
     group = LazyGroup("group", {"wrong": ("ropewalk.cli.main:INTERRUPTED", "Nothing.")})
     with pytest.raises(TypeError, match=r"ropewalk\.cli\.main:INTERRUPTED is not a command"):
         group.get_command(CONTEXT, "wrong")
-
-

@@ -35,7 +35,7 @@ def test_a_stopped_partition_is_explained_and_fails_the_check():
 def test_only_the_ignored_kind_of_warning_passes_the_check():
     app = App("late")
 
-    @app.workflow
+    @app.workflow(reuse="same")
     async def order(flow: Flow) -> None:
         await flow.wait("approve", timeout_s=3_600)
 
