@@ -42,7 +42,7 @@ def quote() -> Quote:
     CALLED.append("quote")
 
 
-def shop(mistake="", **options):
+def shop(mistake="", on_failure="compensate", **options):
     app = App("shop")
     orders = app.table(Order)
 
@@ -62,7 +62,7 @@ def shop(mistake="", **options):
     def hold(id: str) -> None:
         orders[id].holds += 1
 
-    @app.workflow(**options)
+    @app.workflow(on_failure=on_failure, **options)
     async def fulfil(flow: Flow, id: str) -> None:
         await flow.do(release, id, undo=release if mistake == "undo" else hold)
         await flow.do(charge, undo=refund, tries=2)

@@ -62,7 +62,7 @@ def renew() -> None:
     collect.enqueue()
 
 
-@app.workflow
+@app.workflow(reuse="same")
 async def approval(flow: Flow) -> str | None:
     return await flow.wait("approve", timeout_s=10)
 

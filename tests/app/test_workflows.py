@@ -167,7 +167,7 @@ def test_a_workflow_waits_for_a_timedelta():
 def test_a_mistake_in_a_workflow_reaches_the_test_and_leaves_the_run_stuck(caplog):
     o = onboarding()
 
-    @o.app.workflow
+    @o.app.workflow(reuse="same")
     async def wrong(flow: Flow, how: str) -> int:
         if how == "call":
             await o.limit_of.call("ada")
