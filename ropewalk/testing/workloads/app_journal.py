@@ -18,10 +18,11 @@ from typing import Final
 import msgspec
 
 from ropewalk.app.application import App
-from ropewalk.app.database.messages import CALLS, unstamped, value_in
+from ropewalk.app.database.messages import CALLS, check_accepted, unstamped, value_in
 from ropewalk.app.errors import Refuse
 from ropewalk.core.machine import Machine, Request
 from ropewalk.core.partitioning import PartitionId
+from ropewalk.errors import NotAccepted
 from ropewalk.storage.segment_store import SegmentStore
 from ropewalk.testing.checkers.history import Acknowledged, Broken
 from ropewalk.testing.simulation.multi_partition import Simulation
@@ -163,7 +164,7 @@ class Journal:
         runs = {0, *(each.run for each in self._entries)}
         firsts: dict[bytes, tuple[bytes, bytes]] = {}
         for each in acknowledged:
-            if each.reply is None:
+            if each.reply is None or _is_deferred(each.reply):
                 continue
             told, stored = (each.request.command, each.reply), by_cause.get(each.request.id.hex())
             if firsts.setdefault(each.request.id, told) != told:
@@ -179,6 +180,15 @@ class Journal:
         function = self._code.commands.get(name) or self._code.queries[name]
         call = function.call_from(msgspec.json.encode(arguments))
         return self.places[0].log_of(call.partition_key), msgspec.msgpack.encode(unstamped(call))
+
+
+def _is_deferred(reply: bytes) -> bool:
+    """Return True if a call has done nothing, as when the other partition's lock was out of reach."""
+    try:
+        check_accepted(reply)
+    except NotAccepted:
+        return True
+    return False
 
 
 def run_journal(seed: int) -> Passed | Violation:
