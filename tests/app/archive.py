@@ -141,7 +141,7 @@ ROWS = {
     Route: [Route(1, POINT), Route(2, Point("", date.min), [POINT], POINT)],
     Copied: [],
 }
-TABLES = {kind: app.table(kind) for kind in ROWS}
+TABLES = {kind: app.table(kind, derived=[] if kind is Priced else None) for kind in ROWS}
 
 
 def define(name, hint):
