@@ -91,7 +91,7 @@ class NodeNote(msgspec.Struct, frozen=True):
     contention: Sequence[tuple[str, str, str, str, int]] = ()
     """The result of `observability.metrics.contention_samples`."""
     attention: Sequence[AttentionEntry] = ()
-    """The entries behind `warnings`. Releases up to 0.4.0 send only the texts."""
+    """The entries behind `warnings`."""
     notices: Sequence[AttentionEntry] = ()
     """The entries that are shown, but need no attention."""
     release: str = UNREPORTED_RELEASE

@@ -18,7 +18,7 @@ from collections import Counter, defaultdict, deque
 from collections.abc import Collection, Mapping, Sequence
 from enum import Enum, auto
 from itertools import pairwise
-from typing import Final, TypeAlias
+from typing import TypeAlias
 
 
 class BalanceGoal(Enum):
@@ -35,17 +35,6 @@ class BalanceGoal(Enum):
     """Services with one partition, such as a job queue and a journal, have different leaders."""
 
 
-BY_SERVICE: Final = tuple(BalanceGoal)
-
-BY_TOTAL: Final = (
-    BalanceGoal.PROCESSES,
-    BalanceGoal.FEW_HANDOVERS,
-    BalanceGoal.SERVICES,
-    BalanceGoal.SINGLES_APART,
-    BalanceGoal.NODES,
-)
-"""The goals of releases up to 0.5.0, which would undo a handover that makes the totals less even."""
-
 _Vertex: TypeAlias = tuple[str, ...]
 
 
@@ -53,7 +42,6 @@ def plan_handovers(
     leaders: Mapping[str, str],
     successors: Mapping[str, Collection[str]],
     nodes: Mapping[str, str],
-    goals: Sequence[BalanceGoal] = BY_SERVICE,
 ) -> dict[str, str]:
     """Return the new leader of each partition that should move.
 
@@ -62,7 +50,7 @@ def plan_handovers(
     """
     # No sum of squares reaches this, so a goal outweighs all later ones together.
     base = len(leaders) ** 2 + 1
-    weights = {goal: base**rank for rank, goal in enumerate(reversed(goals))}
+    weights = {goal: base**rank for rank, goal in enumerate(reversed(BalanceGoal))}
     sizes = Counter(log.partition("/")[0] for log in leaders)
     network = _FlowNetwork()
     choices: dict[tuple[str, str], tuple[_Vertex, _Vertex]] = {}

@@ -1,7 +1,7 @@
 """Monitoring of a node's clock, which compares it with other nodes' clocks and reports jumps.
 
 Clocks are compared before the node leads anything, every second while it ignores a jump, and otherwise twice a
-minute. Nodes of release 0.2.0 don't respond, and so have no vote.
+minute.
 
 Checked by: tests/runtime/test_guarded_clock.py
 """

@@ -6,7 +6,6 @@ Checked by: tests/events/test_readers.py
 import asyncio
 import shlex
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
 from functools import partial
 from typing import Final, NoReturn
 
@@ -16,7 +15,7 @@ from ropewalk.core.attention import Finding
 from ropewalk.core.event_readers import ReaderCursor, ReaderMode
 from ropewalk.core.limits import DEADLINE_DEFAULT_S, READER_ABSENT_S, READERS_MAX
 from ropewalk.core.mailbox import READERS, Delivery
-from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected, RopewalkError
+from ropewalk.errors import OutcomeUnknown, Rejected, RopewalkError
 from ropewalk.host.retry_loops import retry
 from ropewalk.runtime.handles import PartitionHandle, ServiceHandle
 from ropewalk.runtime.inspections import Inspection
@@ -101,20 +100,18 @@ async def commit_cursor(
 ) -> None:
     """Register or move a reader. Raises Rejected if the partition has too many."""
     if not reader.startswith(WEBHOOK) and not (await cursor_of(partition, reader)).mode:
-        # A leader of release 0.4.0 stores cursors, but can't list them.
-        with suppress(NotAccepted):
-            names = [each.reader for each in await list_readers(partition) if not each.reader.startswith(WEBHOOK)]
-            caller = reader.partition("@")[2]
-            if caller and sum(each.partition("@")[2] == caller for each in names) >= READERS_MAX // 2:
-                raise Rejected(
-                    f"{caller} has {READERS_MAX // 2} subscribers of {partition.log_name}, the limit for one caller. "
-                    "Remove one with `ropewalk readers forget`."
-                )
-            if len(names) >= READERS_MAX:
-                raise Rejected(
-                    f"{partition.log_name} has {READERS_MAX} subscribers, which is the limit. "
-                    "Remove one with `ropewalk readers forget`."
-                )
+        names = [each.reader for each in await list_readers(partition) if not each.reader.startswith(WEBHOOK)]
+        caller = reader.partition("@")[2]
+        if caller and sum(each.partition("@")[2] == caller for each in names) >= READERS_MAX // 2:
+            raise Rejected(
+                f"{caller} has {READERS_MAX // 2} subscribers of {partition.log_name}, the limit for one caller. "
+                "Remove one with `ropewalk readers forget`."
+            )
+        if len(names) >= READERS_MAX:
+            raise Rejected(
+                f"{partition.log_name} has {READERS_MAX} subscribers, which is the limit. "
+                "Remove one with `ropewalk readers forget`."
+            )
     await _update(partition, reader, lambda cursor: cursor.moved(mode, through, rewinds=rewinds))
 
 

@@ -5,7 +5,7 @@
     await LAST_EVENT.of(node.partitions[0], None)      runs here if there is a replica, else on the leader
 
 Promise:    the caller's replica may come and go; an inspection returns the state of some replica, or raises.
-Not given:  freshness; an answer from a leader that has not imported the inspection's module, or is of release 0.2.0.
+Not given:  freshness; an answer from a leader that has not imported the inspection's module.
 Checked by: tests/runtime/test_without_replicas.py
 """
 

@@ -56,7 +56,7 @@ class SubmitAs(Submit, frozen=True):
 
 
 class RunHandler(SubmitAs, frozen=True):
-    """One request for a `LeaderHandler`, which is retried like a write. Releases up to 0.5.0 refuse it."""
+    """One request for a `LeaderHandler`, which is retried like a write."""
 
     handler: str = ""
 
@@ -92,7 +92,7 @@ class SubmitEach(LeaderRequest, frozen=True):
 
 
 class Read(LeaderRequest, frozen=True):
-    """A query. Retries keep the same `id`, so that a slow query runs once. Releases up to 0.3.0 send none."""
+    """A query. Retries keep the same `id`, so that a slow query runs once."""
 
     query: bytes
     level: WireLevel
@@ -101,7 +101,7 @@ class Read(LeaderRequest, frozen=True):
 
 
 class ReadEach(LeaderRequest, frozen=True):
-    """Independent queries that share one wait for their level. Releases up to 0.5.0 reject it.
+    """Independent queries that share one wait for their level.
 
     The result has each query's `ReadAnswer`, or its encoded `RaisedError`, or None if it is unfinished. A `Read` with
     the id from `call_id` finishes it, or runs it anew if the leader has forgotten it.

@@ -24,7 +24,7 @@ async def deliver_in_order(partition: PartitionHandle, deliveries: Sequence[Deli
         try:
             cursors = await _TOGETHER.of(partition, group, on_leader=True)
         except NotAccepted:
-            # A leader of release 0.4.0 takes only one at a time.
+            # The leader lacks the inspection if its code has no subscription yet.
             cursors = [await partition.deliver(each) for each in group]
         for each, cursor in zip(group, cursors, strict=True):
             if cursor < each.last:

@@ -79,11 +79,8 @@ async def _check_nodes(cluster: Cluster, clock: Callable[[], int]) -> None:
         raise Rejected("This node does not use the system clock, so its time can't be compared with the others.")
     others = {member.name for member in await cluster.nodes()} - {cluster.node_name}
     leads_ns = await clock_leads_ns(cluster.node_name, clock, cluster.switchboard, wait_s=_ANSWER_S)
-    if older := sorted(others - leads_ns.keys()):
-        raise NotAccepted(
-            f"No clock reading came from {', '.join(older)}. Nothing was changed. A node of release 0.2.0 sends "
-            "none, and could not read the record that sets the time back. Update it, then try again."
-        )
+    if silent := sorted(others - leads_ns.keys()):
+        raise NotAccepted(f"No clock reading came from {', '.join(silent)}. Nothing was changed. Try again.")
     for name, lead_ns in sorted(leads_ns.items()):
         if abs(lead_ns) > AHEAD_MIN_S * _NANOSECONDS:
             raise Rejected(

@@ -25,16 +25,6 @@ _PARTITION_DESCRIPTORS: Final = 6
 _SPARE_DESCRIPTORS: Final = 32
 
 
-def check_releases(members: Sequence[Member]) -> None:
-    """Raise Rejected if a node could not read the records of a split."""
-    # Home regions came with the same release, and a node reports them even if it has no replica.
-    if older := {each.node or each.name for each in members if each.home_regions_version is None}:
-        raise Rejected(
-            f"An older release of Ropewalk, which can't split while it serves, runs on {', '.join(sorted(older))}. "
-            "Update all nodes first. Nothing was changed."
-        )
-
-
 async def check_headroom(node: Node, members: Sequence[Member], child_bytes: Sequence[int]) -> int:
     """Return the disk space that each node needs for new partitions of these sizes. Raises Rejected if short."""
     members = [each for each in members if not each.emptied]

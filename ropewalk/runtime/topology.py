@@ -18,7 +18,7 @@ from typing import Final, cast
 
 from ropewalk.core.machine import Resharding
 from ropewalk.core.partitioning import Partitioning, count_of
-from ropewalk.errors import NotAccepted, Rejected, RopewalkError
+from ropewalk.errors import NotAccepted, RopewalkError
 from ropewalk.runtime.extensions import QUERY_RUNNER, ExtensionKey
 from ropewalk.runtime.handles import PartitionHandle
 from ropewalk.runtime.inspections import Inspection
@@ -120,10 +120,6 @@ class TopologyView:
         self._refreshing = ended = asyncio.Event()
         try:
             self.learn(*await _TOPOLOGY.of(self.partitions[0], question=True, deadline_s=deadline_s))
-        except NotAccepted as error:
-            # A leader of an earlier release rejects the question, and has never split.
-            if not isinstance(error.__cause__, Rejected):
-                raise
         finally:
             self._refreshing = None
             ended.set()

@@ -77,11 +77,10 @@ def test_a_key_that_shares_its_partition_is_neither_moved_nor_split(monkeypatch)
     [
         ("--region eu --fast-failover", fast(view("a", "server-b"), is_ready=True), [True], "eu (fast failover)"),
         ("--region eu", fast(view("a", "server-b"), is_ready=True), [None], "own: bank/0 (eu, fast failover)"),
-        ("--region eu --fast-failover", view("a", "server-a"), [], "release has no fast failover"),
         ("--anywhere --fast-failover", {}, [], "--fast-failover needs --region"),
     ],
 )
-def test_fast_failover_is_sent_only_if_asked_for_and_known(words, found, sent, output, monkeypatch):
+def test_fast_failover_is_sent_only_if_asked_for(words, found, sent, output, monkeypatch):
     posted = []
 
     def post(_, body, __):

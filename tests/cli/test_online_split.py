@@ -13,7 +13,6 @@ from enum import Enum
 from threading import Timer
 from uuid import UUID
 
-import msgspec
 import pytest
 
 from ropewalk import App, open_engine, open_node
@@ -22,7 +21,7 @@ from ropewalk.app.node.split_control.tenant_keys import readings_of
 from ropewalk.cli.data.online_split import _alternatives
 from ropewalk.host.ports import claim_ports
 from ropewalk.http import serving
-from ropewalk.runtime.cluster import Cluster, headroom
+from ropewalk.runtime.cluster import headroom
 from ropewalk.storage.shared_memory import SharedMemory
 from tests import patient_httpx as httpx
 from tests.access.secured import secured
@@ -170,29 +169,14 @@ def test_a_split_needs_an_admin_and_room_for_rows_replies_and_descriptors(tmp_pa
     asyncio.run(scenario())
 
 
-def test_a_busy_older_node_and_a_service_that_is_no_app_are_refused(monkeypatch):
-    describe = Cluster._describe
-
-    def as_older(cluster):
-        version = None if cluster.name == "member-2" else 0
-        return msgspec.structs.replace(describe(cluster), home_regions_version=version)
-
-    async def all_too_late(**_):
-        return []
-
-    async def refusal(service):
-        shared = SharedMemory()
+def test_a_service_that_is_no_app_is_refused():
+    async def refusal():
         async with AsyncExitStack() as stack, httpx.AsyncClient() as http:
-            nodes = [await stack.enter_async_context(open_node(service, shared.engine())) for _ in range(2)]
-            url = await stack.enter_async_context(serving(nodes[0], port=0))
-            await nodes[0].cluster.members()
-            # From here on, all are too busy to describe themselves in time.
-            monkeypatch.setattr(nodes[0].cluster._rpc, "descriptions", all_too_late)
+            node = await stack.enter_async_context(open_node(COUNTERS, SharedMemory().engine()))
+            url = await stack.enter_async_context(serving(node, port=0))
             return (await http.post(url + SPLIT, json={"partitions": 4})).json()["detail"]
 
-    monkeypatch.setattr(Cluster, "_describe", as_older)
-    assert "runs on member-2. Update all nodes" in asyncio.run(refusal(tenants.app.service()))
-    assert "To split it offline" in asyncio.run(refusal(COUNTERS))
+    assert "To split it offline" in asyncio.run(refusal())
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,6 @@ from contextlib import contextmanager
 from types import SimpleNamespace
 from typing import Any
 
-import click
 import pytest
 from click.testing import CliRunner
 
@@ -98,19 +97,13 @@ def test_a_partition_whose_nodes_are_all_down_is_listed(capsys: pytest.CaptureFi
     assert "No working replica of bank/0 (0 of 3)" in said
 
 
-def test_a_node_is_not_called_empty_by_a_release_that_ignores_the_option() -> None:
-    with pytest.raises(click.ClickException, match="can't empty it"):
-        cluster._wait_empty("a", {"members": []}, lambda: {"members": []})
-
-
 def test_status_says_which_nodes_run_compiled_and_why_others_do_not(monkeypatch: pytest.MonkeyPatch) -> None:
     compiled = member("a", "", SERVERS) | {"compiled": True}
     plain = member("b", "") | {"compiled": False, "why_uncompiled": "ROPEWALK_COMPILED=0"}
     assert status(monkeypatch, compiled).endswith("\nBuild: compiled.\n")
-    assert status(monkeypatch, compiled, plain, member("c", "") | {"compiled": False}).splitlines()[-3:] == [
+    assert status(monkeypatch, compiled, plain).splitlines()[-2:] == [
         "Build of a: compiled.",
         "Build of b: plain Python (ROPEWALK_COMPILED=0).",
-        "Build of c: plain Python (an earlier release).",
     ]
 
 

@@ -4,7 +4,7 @@ from collections import Counter
 from itertools import product
 from random import Random
 
-from ropewalk.core.leader_plan import BY_TOTAL, plan_handovers
+from ropewalk.core.leader_plan import plan_handovers
 
 
 def clusters(count, partitions_max):
@@ -58,17 +58,6 @@ def test_the_order_of_the_input_changes_nothing():
     for _, leaders, replicas, nodes in clusters(30, 30):
         backwards = dict(reversed(leaders.items())), {log: each[::-1] for log, each in replicas.items()}
         assert plan_handovers(*backwards, nodes) == plan_handovers(leaders, replicas, nodes)
-
-
-def test_by_total_a_process_hands_over_exactly_while_another_leads_two_fewer():
-    # That is the rule of 0.5.0. Each such handover lowers the sum of squares, so a mixed cluster comes to rest.
-    for _, leaders, replicas, nodes in clusters(100, 30):
-        own, totals = {log: replicas[log] for log in leaders if leaders[log] == "p0"}, Counter(leaders.values())
-        for log, to in plan_handovers(leaders, own, nodes, BY_TOTAL).items():
-            assert totals[to] <= totals["p0"] - 2
-            totals.update({to: 1, "p0": -1})
-            del own[log]
-        assert all(totals[to] > totals["p0"] - 2 for each in own.values() for to in each)
 
 
 def test_many_services_of_one_partition_spread():

@@ -1,5 +1,6 @@
 """Upgrade three nodes in turn under load: python -m tests.rolling_upgrade COMMIT.
 
+COMMIT is that of the previous release. The apps have `edition=2027`, so that 0.9.0 runs them by the same rules.
 Each call goes to two nodes with one key, and some go again after each upgrade. The second node gets SIGKILL.
 Every call must take effect exactly once, and every retry must get the first reply.
 The replicas must agree, also while their releases differ.
@@ -169,12 +170,7 @@ async def run(name, old_tree, partitions, calls, rate, drains):
 
 @click.command(help=__doc__)
 @click.argument("commit")
-@click.option(
-    "--only",
-    type=click.Choice(list(WORKLOADS)),
-    multiple=True,
-    help="wallets needs 0.4.0, orders 0.5.0, and those after payments 0.8.0.",
-)
+@click.option("--only", type=click.Choice(list(WORKLOADS)), multiple=True, help="Run only this workload.")
 @click.option("--partitions", default=4, show_default=True)
 @click.option("--calls", default=500, show_default=True, help="The number of calls after each step.")
 @click.option("--rate", default=40, show_default=True, help="Calls a second.")

@@ -9,8 +9,6 @@ import time
 from collections import Counter
 from contextlib import suppress
 
-import click
-
 from benchmarks import commits
 from ropewalk.host.ports import claim_ports
 from ropewalk.host.system import end_with_parent
@@ -65,15 +63,7 @@ class Cluster:
 
     async def restart(self, node, release, stop_signal=signal.SIGTERM):
         (process := self.processes[node]).send_signal(stop_signal)
-        try:
-            await asyncio.to_thread(process.wait, STOP_S)
-        except subprocess.TimeoutExpired:
-            # Up to 0.5.0, a request can hang at a replica that has met a newer record. See docs/releases/0.6.md.
-            if self.trees[self.releases[node]] == commits.ROOT:
-                raise
-            click.echo(f"The old node-{node} has not stopped in {STOP_S} s, and gets SIGKILL.")
-            process.kill()
-            process.wait()
+        await asyncio.to_thread(process.wait, STOP_S)
         self.start(node, release)
 
     async def drain(self, node, *options):

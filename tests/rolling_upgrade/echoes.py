@@ -1,4 +1,4 @@
-"""Two apps in the API of 0.8.0. `hub` runs on the cluster, and an `outpost` of each release echoes its events.
+"""Two apps. `hub` runs on the cluster, and an `outpost` of each release echoes its events.
 
 hub ──sent──► outpost ──echoed──► hub ──► a job, a workflow, and a signal to a run that continues as new
 """

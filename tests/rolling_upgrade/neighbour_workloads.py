@@ -77,13 +77,6 @@ class Echoes(WithNeighbours):
         assert await self.listed(reverse=False) == rows
         assert await self.listed(reverse=True) == rows[::-1]
 
-    async def finish(self):
-        """Stop the old worker. It can't run what the new one has given a backlog, and may win most races for it."""
-        if worker := self.programs.get(("old", "worker")):
-            await until(self.have_all_worked, every_s=0.2, limit_s=TIMEOUT_S)
-            del self.programs["old", "worker"]
-            worker.terminate()
-
     async def listed(self, *, reverse):
         """Read an index, each page from another node."""
         rows, body = [], {"through": self.listed_numbers, "reverse": reverse}

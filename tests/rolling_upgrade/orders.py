@@ -1,4 +1,4 @@
-"""An app in the API of 0.5.0: orders from a linked PostgreSQL, whose workflows charge, wait, and ship or refund."""
+"""An app with orders from a linked PostgreSQL, whose workflows charge, wait, and ship or refund."""
 
 from dataclasses import dataclass
 from decimal import Decimal
@@ -7,7 +7,7 @@ from typing import Any
 
 from ropewalk import App, Flow, Refuse, this_step
 
-app = App("orders")
+app = App("orders", edition=2027)
 
 
 @dataclass
@@ -56,7 +56,7 @@ async def mail(order: Order) -> Decimal:
     return order.price
 
 
-@app.job
+@app.job(reuse="same")
 async def quote(order: Order) -> Decimal:
     return order.price
 
@@ -72,7 +72,7 @@ async def ship(flow: Flow, order: Order) -> Order:
     return await flow.do(note, order.id, f"shipped for {await flow.do(mail, order)}")
 
 
-@app.workflow
+@app.workflow(reuse="same")
 async def fulfil(flow: Flow, order: Order) -> Order:
     charged = await flow.do(charge, order, undo=refund)
     decision = await flow.wait("decision", timeout_s=3600, type=Decision)

@@ -45,7 +45,6 @@ class Orders(Workload):
                 cluster.spawn(f"{release}-client", release, "orders_client.py", str(port), self.url, *cluster.urls),
                 cluster.spawn(f"{release}-worker", release, *work),
             ]
-        self.old_reads_discards = "/aside/discard" in (await cluster.read(0, "/openapi.json"))["paths"]
         await self.bill(0)  # There is no such order.
         await until(lambda: self.dead_letters(0), every_s=0.2)
 
@@ -118,19 +117,15 @@ class Orders(Workload):
         return (await self.cluster.send(node, "/aside"))["items"]
 
     async def after_upgrade(self, node):
-        """Try to discard the dead letter, which must wait for the last node. Then update the link's triggers."""
-        is_mixed = "old" in self.cluster.releases.values()
-        if is_mixed and self.old_reads_discards:
+        """Once all nodes are upgraded, discard the dead letter, and update the link's triggers."""
+        if "old" in self.cluster.releases.values():
             return
         letters = await self.dead_letters(node)
         assert len(letters) == 1, letters
         body = {"partition": letters[0]["partition"], "numbers": [letters[0]["number"]]}
         response = await self.cluster.http.post(f"{self.cluster.urls[node]}/aside/discard", json=body)
-        if is_mixed:
-            assert "Update Ropewalk on all nodes" in response.text, response.text
-        else:
-            assert response.is_success, response.text
-            await asyncio.to_thread(self.link, "new")
+        assert response.is_success, response.text
+        await asyncio.to_thread(self.link, "new")
 
     async def finish(self):
         await asyncio.gather(*map(self.decide, sorted(self.undecided)))

@@ -1,4 +1,4 @@
-"""The loads in the protocols of banks and of shopping agents. They need release 0.8.0."""
+"""The loads in the protocols of banks and of shopping agents."""
 
 from collections import Counter
 
@@ -29,9 +29,8 @@ class InstantPayments(Workload):
     async def prepare(self):
         cluster = self.cluster
         self.banks = routings_on([0, 0, cluster.partitions - 1], cluster.partitions)
-        self.met_old_node = {}
         self.recalls = Counter()  # Accepted ones, by creator.
-        self.halves = {}  # The cents that an agreement to half has returned, by call.
+        self.halves = set()  # The calls whose agreement has returned half.
         for routing in self.banks:
             await cluster.send(0, "/institutions", {"routing": routing, "name": "BANK"}, routing)
             await cluster.send(
@@ -43,7 +42,6 @@ class InstantPayments(Workload):
 
     async def call(self, node, number):
         """Return the cents that were paid, and those that were returned."""
-        self.met_old_node.setdefault(number, "old" in self.cluster.releases.values())
         payer, payee = (Agent(routing=each) for each in (self.banks[0], self.creditor_of(number)))
         payment = replace(
             PAYMENT, uetr=f"{samples.UETR[:-8]}{number:08}", message_id=str(number), amount=Amount("USD", 2 * number),
@@ -67,7 +65,8 @@ class InstantPayments(Workload):
         case = {"original": Original(payment.uetr), "case_id": str(number), "case_creator": payer}
         by_bank = replace(RECALL, assigner=payer, assignee=payee, amount=payment.amount, **case)
         by_customer = replace(by_bank, case_creator=NO_AGENT, case_customer="ADA")
-        if number % 4 < 2 and await self.is_taken(node, by_customer, f"customer-{number}"):
+        if number % 4 < 2:
+            await self.cluster.response(node, MESSAGES, write(Envelope(by_customer)), f"customer-{number}")
             self.recalls["customer"] += 1
         else:
             await self.cluster.response(node, MESSAGES, write(Envelope(by_bank)), f"bank-{number}")
@@ -82,35 +81,28 @@ class InstantPayments(Workload):
             view = await self.cluster.send(node, f"/instant/payments/{payment.uetr}")
             if view["recall"]["outcome"] != "pending":
                 break
-            await self.is_taken(node, agreement)
+            await self.agree(node, agreement)
             await wait.pause(0.05)
             node += 1
         returned = view["returned_cents"]
         if view["recall"]["outcome"] == "rejected":
             assert returned == 0, view
         elif is_half:
-            # A node of 0.8.0 doesn't read the amount.
-            assert returned == number or (returned == 2 * number and self.met_old_node[number]), view
-            self.halves[number] = returned
+            assert returned == number, view
+            self.halves.add(number)
         else:
             assert returned == 2 * number, view
         return returned
 
-    async def is_taken(self, node, message, key=None):
-        """Send a message that an old node or leader may refuse, or that may come before its recall."""
-        response = await self.cluster.response(node, MESSAGES, write(Envelope(message)), key, may_refuse=True)
+    async def agree(self, node, agreement):
+        """Send an agreement, which may come before its recall has arrived, or after another has ended it."""
+        response = await self.cluster.response(node, MESSAGES, write(Envelope(agreement)), may_refuse=True)
         if response.is_error:
-            name = response.json()["type"].rpartition(":")[2]
-            is_new_form = name == "message_refused" or "upgrade all nodes" in response.text
-            assert is_new_form or name in ("nothing_asked", "decided"), response.text
-        return response.is_success
+            assert response.json()["type"].rpartition(":")[2] in ("nothing_asked", "decided"), response.text
 
     async def check_coverage(self):
-        halves = sum(number == cents for number, cents in self.halves.items())
-        click.echo(
-            f"Recalls: {dict(self.recalls)}. Of {len(self.halves)} agreements to half, {halves} returned half."
-        )
-        assert halves
+        click.echo(f"Recalls: {dict(self.recalls)}. {len(self.halves)} agreements returned half.")
+        assert self.halves
         assert self.recalls["customer"]
 
     def expected(self, replies):

@@ -1,4 +1,4 @@
-"""An app in the API of 0.3.0. Each call counts once directly, and once by every kind of background work."""
+"""An app in which each call counts once directly, and once by every kind of background work."""
 
 import os
 from datetime import timedelta
@@ -11,7 +11,7 @@ PARTITIONS = int(os.environ.get("TALLY_PARTITIONS", "1"))
 BY_OWNER = {"partition_by": "owner"} if PARTITIONS > 1 else {}
 KINDS = ("call", "timer", "job", "workflow")
 
-app = App("tallies", partitions=PARTITIONS)
+app = App("tallies", partitions=PARTITIONS, edition=2027)
 
 
 class Tally(BaseModel):

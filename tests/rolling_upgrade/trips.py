@@ -1,4 +1,4 @@
-"""A service in the API of 0.8.0 whose sagas have only tasks. Run with the nodes' URLs, it is their worker."""
+"""A service whose sagas have only tasks. Run with the nodes' URLs, it is their worker."""
 
 import asyncio
 import os

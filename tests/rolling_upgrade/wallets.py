@@ -1,10 +1,10 @@
-"""Two apps in the API of 0.4.0: payments that span partitions, and a subscriber that counts their events."""
+"""Two apps: payments that span partitions, and a subscriber that counts their events."""
 
 from dataclasses import dataclass
 
 from ropewalk import App
 
-app, audit = App("wallets"), App("audit")
+app, audit = App("wallets", edition=2027), App("audit", edition=2027)
 
 
 @dataclass

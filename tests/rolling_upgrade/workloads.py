@@ -102,7 +102,7 @@ class Wallets(Workload):
 
 
 class DeadLetters(Workload):
-    """More dead letters than a snapshot of 0.8.0 can list."""
+    """More dead letters than a snapshot lists in one piece."""
 
     command = "serve letters:app"
     weight = 5

@@ -2,10 +2,8 @@
 
 from contextlib import AsyncExitStack
 
-import pytest
 from msgspec.structs import replace
 
-from ropewalk.runtime.cluster import Cluster
 from ropewalk.runtime.node import open_nodes
 from ropewalk.storage.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
@@ -26,14 +24,7 @@ async def counters_at_rest(node):
     return [sum(log.startswith("counters/") for log in member.leading) for member in members]
 
 
-@pytest.mark.parametrize(("older", "expected"), [(None, [1, 1, 1]), ("member-3", [2, 1, 0])])
-def test_a_service_is_evened_out_despite_even_totals_unless_an_older_release_runs(monkeypatch, older, expected):
-    describe = Cluster._describe
-    if older:
-        monkeypatch.setattr(
-            Cluster, "_describe", lambda self: replace(describe(self), balances_services=self.name != older)
-        )
-
+def test_a_service_is_evened_out_despite_even_totals():
     async def main():
         shared = SharedMemory()
         services = [COUNTERS, *(replace(COUNTERS, name=name, partitions=1) for name in ("queue", "journal"))]
@@ -44,7 +35,7 @@ def test_a_service_is_evened_out_despite_even_totals_unless_an_older_release_run
             for log, to in {"counters/2": "member-2", "queue/0": "member-3", "journal/0": "member-3"}.items():
                 await node.cluster.move(log, to)
             await passed(11)
-            assert await counters_at_rest(node) == expected
+            assert await counters_at_rest(node) == [1, 1, 1]
 
     run_virtual(main())
 

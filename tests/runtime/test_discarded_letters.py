@@ -9,7 +9,6 @@ import pytest
 from ropewalk import open_engine, open_node
 from ropewalk.errors import Rejected
 from ropewalk.http.application import Edge
-from ropewalk.runtime.cluster.membership import Member
 from tests import patient_httpx as httpx
 from tests.coordination.rooms import Remind, Tell, rooms
 from tests.runtime.test_absent_replicas import with_empty_node
@@ -43,9 +42,6 @@ async def test_any_node_discards_the_named_letters_or_none_and_records_that():
         assert "a service waits" in (await discard(nodes[2], 1, before[-1], partition=0)).text
         assert (await discard(nodes[2], 1, 99, partition=0)).status_code == 404
         assert (await discard(nodes[2], partition=0)).is_client_error
-        with pytest.MonkeyPatch.context() as older:
-            older.setattr("ropewalk.runtime.cluster.handle.Member", lambda *given, **_: Member(*given))
-            assert "Update Ropewalk" in (await discard(nodes[2], 1, partition=0)).text
         assert (numbers(), actions) == (before, [])
         for number in 1, 2, 3:
             response = await discard(nodes[number - 1], number, partition=0, why="Paid by hand.")

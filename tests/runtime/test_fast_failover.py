@@ -60,10 +60,7 @@ async def on_two_streams():
 
 def members(regions=REGIONS, **partition):
     led = replace(PartitionAt("shop/0", True, 1, 1, copies=TwoStreams.copies), **partition)
-    return [
-        Member(name, None, False, [led] if name == "eu" else [], region=name, server=name, knows_fast_failover=True)
-        for name in regions
-    ]
+    return [Member(name, None, False, [led] if name == "eu" else [], region=name, server=name) for name in regions]
 
 
 @virtual
@@ -106,7 +103,6 @@ async def test_a_refusal_stores_nothing():
         (members(("eu", "us")), Rejected, "needs three regions.* only in eu and us"),
         (members(copies=[REGIONS, ("eu", "eu-2", "us")]), Rejected, "needs copies in three regions"),
         ([replace(each, server="eu") for each in members()], Rejected, "that a node there lists first"),
-        ([*members(), Member("old", None, False, [])], Rejected, "older release.* runs on old"),
         ([*members()[:2], replace(members()[2], server="")], NotAccepted, "its NATS server in ap"),
         (members(leads=False), NotAccepted, "shop/0 has no leader now"),
         (members(copies=[REGIONS, ("us", "ap")], log_leader="us"), NotAccepted, "not all known yet"),

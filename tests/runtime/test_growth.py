@@ -15,7 +15,6 @@ from ropewalk.host.tasks import open_tasks
 from ropewalk.http.builtin_routes.health import health_of
 from ropewalk.runtime import Placement
 from ropewalk.runtime.node import open_nodes
-from ropewalk.runtime.rpc_server import INSPECTIONS
 from ropewalk.runtime.worker import Worker
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.storage.shared_memory import MemoryRpcTransport
@@ -245,7 +244,7 @@ async def test_a_node_that_has_only_the_lost_partition_does_not_begin_it_again()
         assert nodes.copies() == {"visits/0": 1}
 
 
-def test_refreshes_share_requests_accept_an_older_leader_and_fail_without_one(monkeypatch):
+def test_refreshes_share_requests_and_fail_without_a_leader():
     async def main():
         async with simulated_cluster(2, app.service(), placement=Placement(replicas=1)) as nodes:
             absent, owner = sorted(range(2), key=nodes.loads().get)
@@ -253,8 +252,6 @@ def test_refreshes_share_requests_accept_an_older_leader_and_fail_without_one(mo
             before = partition.applied.position
             await asyncio.gather(*[nodes[absent].refresh_topology() for _ in range(100)])
             assert 1 <= partition.applied.position - before <= 2
-            monkeypatch.delitem(INSPECTIONS, "ropewalk.topology")
-            await nodes[absent].refresh_topology()
             await nodes.stop(owner)
             with pytest.raises(NotAccepted, match="visits/0"):
                 await nodes[absent].refresh_topology(deadline_s=1)

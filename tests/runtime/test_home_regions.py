@@ -12,7 +12,7 @@ from ropewalk.core.partitioning import partition_of
 from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.host.tasks import background_tasks, open_tasks
 from ropewalk.runtime import Placement
-from ropewalk.runtime.cluster import Cluster, Member, PartitionAt
+from ropewalk.runtime.cluster import Member, PartitionAt
 from ropewalk.runtime.cluster.home_regions import HomeRegions
 from ropewalk.runtime.service import Companion
 from ropewalk.storage.memory import MemoryEngine
@@ -181,21 +181,6 @@ async def test_wrong_requests_are_refused_before_anything_changes():
     async with open_node(SERVICE, MemoryEngine()) as alone:
         with pytest.raises(Rejected, match="Home regions need a cluster"):
             await alone.cluster.set_home(None, "eu")
-
-
-@virtual
-async def test_a_home_is_refused_while_a_node_runs_an_older_release():
-    describe = Cluster._describe
-
-    def older(self):
-        return replace(describe(self), home_regions_version=None) if self.name == "node-1" else describe(self)
-
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Cluster, "_describe", older)
-        async with cluster() as nodes:
-            with pytest.raises(Rejected, match=r"older release.* runs on node-1"):
-                await nodes[0].cluster.set_home(None, "eu")
-            assert nodes.shared.home_regions == (0, b"")
 
 
 def stored_homes():

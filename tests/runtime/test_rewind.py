@@ -150,7 +150,7 @@ def test_nothing_is_changed_beside_a_node_that_has_another_time_or_tells_none() 
         await nodes.start(3_600)
         with pytest.raises(Rejected, match="member-1 and member-2 differ by 60 minutes"):
             await rewind(node.cluster)
-        # Like one of release 0.2.0, a node with a clock of its own does not answer for it.
+        # A node with a clock of its own does not answer for it.
         async with open_node(REMINDERS, nodes.shared.engine(), clock_ns=nodes.true_ns):
             with pytest.raises(NotAccepted, match="No clock reading came from member-3"):
                 await rewind(node.cluster)

@@ -13,12 +13,11 @@ from ropewalk.cli_toolkit.terminal import say
 
 _RISKS: Final = json_with(risks=[json_with(id=str, problem=str, danger=str, remedy=str, nodes=[str])], nodes=[str])
 
-_OLD_SERVER: Final = {
+_EDGE_NODE: Final = {
     "id": "unchecked",
-    "problem": "Nothing was checked: this server can't report its settings. It runs Ropewalk 0.8.0 or earlier, or is "
-    "an edge node.",
+    "problem": "Nothing was checked: this server can't report its settings. It may be an edge node.",
     "danger": "It may have any problem of the production checklist.",
-    "remedy": "Upgrade the server, or give the URL of a node that has the data.",
+    "remedy": "Give the URL of a node that has the data.",
     "nodes": [],
 }
 
@@ -56,7 +55,7 @@ def _report(client: CommandClient) -> dict[str, Any]:
     except WrongService:
         # This raises if the URL itself is wrong.
         client.health(dict[str, Any])
-        return {"risks": [_OLD_SERVER], "nodes": []}
+        return {"risks": [_EDGE_NODE], "nodes": []}
 
 
 def _print(finding: dict[str, Any], *, checked: Sequence[str]) -> None:

@@ -222,8 +222,6 @@ def drain(*, node: str, empty: bool, back: bool, url: str, as_json: bool) -> Non
 
 def _wait_empty(node: str, found: _Cluster, look: Callable[[], _Cluster]) -> _Cluster:
     """Poll until a node is empty, and report progress and obstacles on standard error."""
-    if "placement" not in found:
-        raise click.ClickException(f"{node} is drained, but this release can't empty it. Update all nodes first.")
     if (left := sum(not each.get("emptied") and each["name"] != node for each in found["members"])) < REPLICAS:
         say(
             f"Warning: only {left} of the other nodes can take replicas, so a partition has fewer than {REPLICAS}. "
@@ -302,7 +300,6 @@ def verify(*, url: str, as_json: bool) -> None:
 
 
 def _is_wrong(verified: _Verified) -> bool:
-    # A node of an earlier release does not look for damage.
     return len({*verified["digests"].values()}) > 1 or bool(verified.get("damaged"))
 
 
@@ -321,7 +318,6 @@ def _print(found: _Cluster, *, as_json: bool, has_rows: bool = False) -> None:
         print_json(found)
         return
     members = found["members"]
-    # A node of an earlier release does not tell.
     regions = {member.get("server", ""): region for member in members if (region := member.get("region", ""))}
     rows: list[dict[str, object]] = [
         {
@@ -430,8 +426,7 @@ def _builds(members: Sequence[_Member]) -> Iterator[str]:
     names: dict[str, list[str]] = {}
     for member in members:
         if "compiled" in member:
-            reason = member.get("why_uncompiled") or "an earlier release"
-            build = "compiled" if member["compiled"] else f"plain Python ({reason})"
+            build = "compiled" if member["compiled"] else f"plain Python ({member['why_uncompiled']})"
             names.setdefault(build, []).append(member["name"])
     for build, nodes in names.items():
         yield f"Build: {build}." if len(nodes) == len(members) else f"Build of {', '.join(nodes)}: {build}."
@@ -522,10 +517,7 @@ def _lasting(seconds: int) -> str:
 
 
 def _is_older(member: _Member, members: Sequence[_Member]) -> bool:
-    """Return True if another node runs a newer program, which writes different records.
-
-    Nodes of earlier releases don't report their program's version.
-    """
+    """Return True if another node runs a newer program, which writes different records."""
     newest: dict[str, list[int]] = {}
     for each in [each for other in members for each in other["partitions"]]:
         service, _ = in_order(each["log"])

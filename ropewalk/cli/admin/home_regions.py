@@ -4,13 +4,12 @@ Checked by: tests/cli/test_home_regions.py
 """
 
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
 import click
 
-from ropewalk.cli_toolkit.client import CommandClient, Json, NotDone, WrongService, json_with
+from ropewalk.cli_toolkit.client import CommandClient, Json, NotDone, json_with
 from ropewalk.cli_toolkit.terminal import say
 
 _CLUSTER: Final = json_with(members=[json_with(partitions=list)])
@@ -26,11 +25,8 @@ def set_home(client: CommandClient, target: str | None, region: str | None, *, f
     """Set or remove the home region of a partition, a service or all services, and wait for the moves."""
     request: dict[str, object] = {"target": target, "region": region}
     if fast_failover:
-        if "fast_failover" not in client.get("/cluster", _CLUSTER):
-            raise click.ClickException("This node's release has no fast failover. Update all nodes first.")
         request["fast_failover"] = True
-    with _explaining_old_releases():
-        homes = client.post("/cluster/home", request, _CHANGED)["home_regions"]
+    homes = client.post("/cluster/home", request, _CHANGED)["home_regions"]
     fast = client.get("/cluster", _CLUSTER).get("fast_failover", {})
     kept = [
         f"{log} ({home}{', fast failover' if log in fast else ''})"
@@ -46,21 +42,12 @@ def set_home(client: CommandClient, target: str | None, region: str | None, *, f
 def partition_of_key(client: CommandClient, service: str | None, key: str, table: str | None) -> str:
     """Return the partition that a key has to itself. A shared one is refused, since other keys would move too."""
     request = {"service": service, "key": key, "table": table, "dry_run": True}
-    with _explaining_old_releases():
-        plan = client.post("/cluster/split", request, _SPLIT_PLAN)
+    plan = client.post("/cluster/split", request, _SPLIT_PLAN)
     if plan["state"] != "done":
         raise click.ClickException(
             f"{key!r} has no partition of its own yet. Run `ropewalk split --key` with it first."
         )
     return f"{plan['service']}/{plan['partition']}"
-
-
-@contextmanager
-def _explaining_old_releases() -> Iterator[None]:
-    try:
-        yield
-    except WrongService:
-        raise click.ClickException("This node's release has no home regions. Update all nodes first.") from None
 
 
 def wait_home(logs: Sequence[str], region: str, look: Callable[[], Json], *, stalled_s: float = _STALLED_S) -> None:
@@ -96,6 +83,4 @@ def _is_log_placed(partition: Json, servers: set[str]) -> bool:
 
 
 def _cant_add_replicas(member: Mapping[str, Any]) -> bool:
-    # A node of release 0.4.0 sends only texts.
-    kinds = {each["kind"] for each in member.get("attention", ())}
-    return "replicas" in kinds if kinds else bool(member.get("warnings"))
+    return any(each["kind"] == "replicas" for each in member.get("attention", ()))

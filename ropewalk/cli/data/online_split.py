@@ -53,10 +53,6 @@ def split_online(url: str, request: SplitRequest, *, as_json: bool) -> None:
     except KeyboardInterrupt:
         say(_GOES_ON, err=True)
         raise
-    except WrongService as error:
-        raise click.ClickException(
-            "This node runs an older release, which can only split offline. Update all nodes first."
-        ) from error
     result = plan if request.dry_run else {**plan, "state": "done"}
     print_result(result, _summary(msgspec.convert(plan, SplitPlan), request), as_json=as_json)
 
@@ -65,11 +61,7 @@ def cancel_online(url: str, service: str | None, *, as_json: bool) -> None:
     """Cancel a split, and print the result when all partitions have dropped their copies."""
     with ExitStack() as stack:
         nodes, waits = _Nodes(url, stack), _WaitReporter(error_console())
-        try:
-            body = {"service": service}
-            status = nodes.ask(lambda client: client.post(f"{_PATH}/cancel", body, json_of(SplitStatus)))
-        except WrongService as error:
-            raise click.ClickException("This node's release can't cancel a split. Update all nodes.") from error
+        status = nodes.ask(lambda client: client.post(f"{_PATH}/cancel", {"service": service}, json_of(SplitStatus)))
         name, count = status["service"], status["partitions"]
         if not as_json:
             say("The split is cancelled. Deleting its copies, which goes on without this command.", err=True)

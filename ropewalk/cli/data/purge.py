@@ -56,8 +56,6 @@ def purge(client: CommandClient, *, before: str, as_json: bool) -> None:
 def _described(log: Json) -> Iterator[str]:
     blobs = f" Files in the service's own format are unchanged: {log['blobs_kept']}." if log["blobs_kept"] else ""
     yield f"{log['partition']} is purged through position {log['trimmed']} on {', '.join(log['nodes'])}.{blobs}"
-    if log.get("kept") is None:
-        yield "  It keeps any finished jobs, runs and dead letters. Release 0.3.0 can't list them."
     for each in log.get("kept") or ():
         until = each["until"] or f"`{each['removed_by']}` removes them"
         yield f"  It keeps {each['kind']} ({each['count']:,}) until {until}."

@@ -140,9 +140,6 @@ async def _newest(
     after = runs[len(rows) - count - 1].cursor if len(rows) > count else after
     if is_workflow:
         rows = [each for each in runs if f"{WORKFLOW_QUEUES}{each.workflow}" == queue]
-    if retrying:
-        # A leader of an earlier release ignores the filter.
-        rows = [each for each in rows if (each.retrying_step if isinstance(each, Listed) else each.is_retrying)]
     return rows, {"before": before, "after": after} if has_more else {}
 
 

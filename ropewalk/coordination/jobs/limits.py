@@ -30,7 +30,7 @@ WORKER_BODY_BYTES: Final = 2 * BATCH_BYTES_MAX
 """Room in a worker's request for an undo's arguments and its step's result, in Base64."""
 
 JOB_DATA_BYTES_MAX: Final = 131_072
-"""Maximum size of a job's arguments or result up to release 0.7.0. It applies to that release's nodes and runs."""
+"""Maximum size of a job's arguments or result up to release 0.7.0. It applies to the runs that began then."""
 
 JOB_ID_CHARS_MAX: Final = 1_024
 """Maximum length of a job's id: room for the id of a workflow run and the name of its step."""

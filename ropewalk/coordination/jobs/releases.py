@@ -28,7 +28,7 @@ _FORM: Final = re.compile(rb"\[(\d{1,9}),")
 
 
 def can_read(poll: Poll, job: LeasedJob) -> bool:
-    """Return False for an activation whose form an app's worker doesn't know. 0.6.0 tells only its `release`."""
+    """Return False for an activation whose form an app's worker doesn't know. Polls of 0.6.0 have no `reads`."""
     form = _FORM.match(job.arguments) if job.queue.startswith("workflow/") else None
     if form is None:
         return True

@@ -34,7 +34,7 @@ from ropewalk.runtime.inspections import Inspection
 from ropewalk.runtime.node import Node
 from ropewalk.runtime.operations import DEADLINE_PARAMETER, KEY_PARAMETER
 from ropewalk.runtime.partition.local import LocalPartition
-from ropewalk.runtime.split_preflight import check_headroom, check_releases
+from ropewalk.runtime.split_preflight import check_headroom
 
 CHANGED_MAX: Final = 200
 """Maximum number of jobs that one request retries or cancels. So many of the longest ids fit one command."""
@@ -173,9 +173,7 @@ async def _list(node: Node, asked: JobFilter, terms: CallOptions) -> JobList:
     )
     query = replace(query, before=int(asked.after)) if asked.after else query
     page: messages.JobPage = await read(node, query, messages.JobPage, deadline_s=terms.left_s)
-    # A leader of release 0.6.0 ignores the filter.
-    items = [each for each in page.items if each.is_retrying or not asked.retrying]
-    return JobList(items, None if page.next is None else str(page.next))
+    return JobList(page.items, None if page.next is None else str(page.next))
 
 
 async def _show(node: Node, asked: JobId, terms: CallOptions) -> JobDetails:
@@ -260,12 +258,9 @@ async def split_queue(node: Node, asked: QueueOrSchedule, terms: CallOptions) ->
     """Begin to give a queue its own partition, unless that has begun, and return the progress."""
     router, name = router_of(node, terms.left_s), asked.name
     own = node.companions[node.name + SUFFIX]
-    if len(own.partitions) == 1:
-        # An older leader would not even understand the query.
-        check_releases(await node.cluster.members())
     split = await router.split_state()
     if name != split.copying and name not in split.moved:
-        check_releases(members := await node.cluster.members())
+        members = await node.cluster.members()
         await check_headroom(own, members, [await _STORE_BYTES.of(own.partitions[0], None)])
         if await _apply(node, messages.SplitQueue(name), terms) == Changed(1) and node.record_action is not None:
             who = terms.caller.name if terms.caller else "An operator"

@@ -1,7 +1,7 @@
 """The size limit of a value: the arguments or the result of a job, a step or a workflow, or a signal.
 
-Releases up to 0.7.0 had lower limits. Those still apply where such a release must read the value, and to the steps
-of the runs that it has started, whose code may have caught the refusal.
+Releases up to 0.7.0 had lower limits. Those still apply to the steps of the runs that such a release has started,
+whose code may have caught the refusal.
 
 Pure:       no I/O, clock or randomness.
 Checked by: tests/app/node/effects/test_large_values.py

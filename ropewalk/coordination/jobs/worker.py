@@ -60,7 +60,7 @@ from ropewalk.host.linger import Linger
 from ropewalk.host.retry_loops import RetryLoop
 from ropewalk.host.tasks import background_tasks, is_set_within
 from ropewalk.http.clients.client import WAIT_S, Reachable, ServiceClient, connect
-from ropewalk.http.problems import Problem, blames_content
+from ropewalk.http.problems import blames_content
 from ropewalk.observability.function_meters import FunctionMeter, FunctionMeters
 from ropewalk.observability.sentry_scopes import attempt_scope
 from ropewalk.observability.tracebacks import format_frames
@@ -309,7 +309,7 @@ class Worker:
                     # The next poll gets any jobs that were leased.
                     self._has_news.set()
                 except (NotAccepted, Rejected):
-                    # A node of release 0.6.0 lacks the route. `poll_for_ever` reports any other fault.
+                    # `poll_for_ever` reports the fault.
                     continue
             await asyncio.sleep(again_s - self._loop.time())
 
@@ -459,33 +459,8 @@ class Worker:
             self._expiry = self._loop.call_at(until_s, self._give_up_leases)
 
     async def _send(self, poll: Poll) -> Polled:
-        """Send a poll. An older node gets it again without what it refuses.
-
-        That is `pause_ms` for 0.7.0, also `reads` for 0.6.0, and also `release` for 0.5.0.
-        """
-        try:
-            # With a key, the client also tries another connection or node when one is silent.
-            return await self._context.client.ask(
-                POLL, poll, key=token_hex(8), deadline_s=max(1.0, self._lease_s / 3)
-            )
-        except Problem as problem:
-            has_pauses = any(each.pause_ms is not None for each in poll.results)
-            if problem.name != "invalid_body" or not (has_pauses or poll.reads or poll.release):
-                raise
-            if has_pauses:
-                results = [msgspec.structs.replace(each, pause_ms=None) for each in poll.results]
-                older = msgspec.structs.replace(poll, results=results)
-            elif poll.reads:
-                older = msgspec.structs.replace(poll, reads=0)
-            elif all(kind.types() for kind in self._kinds.values()):
-                older = msgspec.structs.replace(poll, release=b"")
-            else:
-                # That node would drop the stamps of results, which would then be migrated twice.
-                raise Rejected(
-                    f'A node refuses this worker ({problem}). An app with `migrations` or `reuse="new"` needs '
-                    "Ropewalk 0.6.0 or later on all nodes. Upgrade them first."
-                ) from problem
-        return await self._send(older)
+        # With a key, the client also tries another connection or node when one is silent.
+        return await self._context.client.ask(POLL, poll, key=token_hex(8), deadline_s=max(1.0, self._lease_s / 3))
 
     def _give_up_leases(self) -> None:
         # This uses a try. Otherwise a job that blocks the event loop for longer than a lease could run for ever.

@@ -4,7 +4,7 @@ A call is sent alone, to its own route, if:
 
 - it is traced, since a request has only one parent span;
 - its batch has no result for it;
-- a node has lately refused a batch, as those of release 0.8.0 do.
+- a batch has lately been refused, as by a proxy that lists the workers' routes.
 
 Promise:    each call gets the result or the error that it would get alone.
 Checked by: tests/coordination/sagas/test_task_batches.py
@@ -31,7 +31,7 @@ from ropewalk.http.request_coalescing import CoalescingRule, RequestCoalescer
 from ropewalk.observability.traces import has_span
 
 _UNBATCHED_S: Final = 60.0
-"""How long calls go alone after a batch was refused. By then the node may have been upgraded."""
+"""How long calls go alone after a batch was refused."""
 
 _ITEM_BYTES: Final = 8_192
 """An item counts once for each of these that it fills, so that a full batch fits into a request."""

@@ -145,8 +145,7 @@ async def workflows(
         rows = await list_by_id(_RUNS.companion(node), ListRuns(*selection), Listed, limit=limit)
     else:
         raise invalid("order", order, '"id" or "newest"')
-    # A leader of an earlier release ignores these filters.
-    return [each for each in rows if (each.retrying_step or not retrying) and (each.unread_signals or not unread)]
+    return rows
 
 
 async def list_incidents(node: ServiceHandle, *, after: str = "", limit: int = PAGE_MAX) -> list[ListedIncident]:

@@ -20,10 +20,7 @@ from typing import Annotated, Any, Final, NoReturn, cast
 
 import msgspec
 
-from ropewalk.coordination.jobs.limits import JOB_DATA_BYTES_MAX, WORKER_BODY_BYTES
-from ropewalk.coordination.jobs.messages import Enqueue
-from ropewalk.coordination.jobs.old_nodes import limit_in_cluster
-from ropewalk.coordination.jobs.value_sizes import size_problem
+from ropewalk.coordination.jobs.limits import WORKER_BODY_BYTES
 from ropewalk.coordination.workflows.client import SUFFIX
 from ropewalk.coordination.workflows.journal_writer import AGAIN_S, TOGETHER_MAX, JournalWriter
 from ropewalk.coordination.workflows.messages import ENTRY, GetJournal, GetJournals, JournalPage, Note, Refused
@@ -129,8 +126,6 @@ async def _add(node: ServiceHandle, asked: AddNotes, terms: CallOptions) -> list
         has_valid_serial = note.what is What.ENQUEUED or (note.what in _REPEATED) == (note.serial > 0)
         if note.what in _NOT_FROM_WORKERS or not has_valid_serial:
             raise bad_request(f"A worker can't add the entry {note.what} with the serial number {note.serial}.")
-        if note.job is not None and note.job.is_large:
-            _check_large_job(cast(Node, node), note.job)
     requests = [Request(NO_ID, encode_message(note)) for note in asked.notes]
     partition = _partition(node, asked.partition)
     answers = await partition.submit(requests, deadline_s=terms.left_s, priority=Priority.CRITICAL)
@@ -139,13 +134,6 @@ async def _add(node: ServiceHandle, asked: AddNotes, terms: CallOptions) -> list
     except (msgspec.DecodeError, TypeError) as error:
         raise Failed("A note can't be applied to its journal. The service's log has the error.") from error
     return [reply if isinstance(reply, int) else 0 for reply in replies]
-
-
-def _check_large_job(node: Node, job: Enqueue) -> None:
-    """Raise Problem if the queue may be led by an earlier release, which would make a dead letter of a job."""
-    limit = limit_in_cluster(node, JOB_DATA_BYTES_MAX)
-    if limit.scope:
-        raise bad_request(size_problem("Its job", max(len(job.arguments), len(job.options.context)), limit))
 
 
 async def _read(node: ServiceHandle, asked: ReadJournals, terms: CallOptions) -> list[JournalPage | None]:

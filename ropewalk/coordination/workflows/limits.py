@@ -63,7 +63,7 @@ INCIDENTS_REPORTED_S: Final = 3_600
 """How long `/health` reports incidents after the last one: an hour, which is enough for an alert."""
 
 DATA_BYTES_MAX: Final = 65_536
-"""Maximum size of an input, result or answer up to release 0.7.0. It applies to that release's nodes and runs."""
+"""Maximum size of an input, result or answer up to release 0.7.0. It applies to the runs that began then."""
 
 LARGE_VALUES_BYTES_MAX: Final = 128 * 1_048_576
 """Total size of one run's values of over 128 KiB, from which it begins no step. Each replay holds them in memory."""

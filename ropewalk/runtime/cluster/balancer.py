@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from typing import Final
 
-from ropewalk.core.leader_plan import BY_SERVICE, BY_TOTAL, plan_handovers
+from ropewalk.core.leader_plan import plan_handovers
 from ropewalk.core.machine import Program
 from ropewalk.errors import RopewalkError
 from ropewalk.runtime.cluster.home_regions import HomeRegions
@@ -72,7 +72,7 @@ class Balancer:
         Partitions return to their home regions first, and are balanced only within them.
         """
         others = await self._others()
-        if any((each.home_regions_version or 0) > self.homes.version for each in others):
+        if any(each.home_regions_version > self.homes.version for each in others):
             await self.homes.refresh()
         if await self._return_home(others):
             others = await self._others()
@@ -93,20 +93,17 @@ class Balancer:
         # A deposed leader may not know yet, so the highest term counts.
         replicas.sort(key=lambda replica: replica[1].term)
         led = {each.log: (member, each.program) for member, each in replicas if each.leads}
-        # An older release would not do its part of a plan. While one runs, each process follows that release's rule.
-        is_shared = all(each.balances_services for each in members.values())
-        givers = members.keys() - busy if is_shared else {here.name}
         successors: dict[str, list[str]] = {}
         for member, each in replicas:
             if each.log in led and member.name not in busy:
                 leader, program = led[each.log]
                 is_as_near = self._is_home(each.log, member) == self._is_home(each.log, leader)
                 is_equal = is_as_near and self.have_same_schema(each.log, leader, member)
-                if leader.name in givers and is_equal and _can_succeed(each, program, to_newer=False):
+                if leader.name not in busy and is_equal and _can_succeed(each, program, to_newer=False):
                     successors.setdefault(each.log, []).append(member.name)
         leaders = {log: member.name for log, (member, _) in led.items()}
         nodes = {name: each.node or name for name, each in members.items()}
-        plan = plan_handovers(leaders, successors, nodes, BY_SERVICE if is_shared else BY_TOTAL)
+        plan = plan_handovers(leaders, successors, nodes)
         return {log: to for log, to in plan.items() if leaders[log] == here.name}
 
     async def _return_home(self, others: Sequence[Member]) -> bool:
@@ -132,8 +129,8 @@ class Balancer:
         return bool(positions)
 
     def _is_home(self, log: str, member: Member) -> bool:
-        """Return True if a member is in a partition's home region. An older release would give it away again."""
-        return bool(member.region) and member.home_regions_version is not None and member.region == self.homes.of(log)
+        """Return True if a member is in a partition's home region."""
+        return bool(member.region) and member.region == self.homes.of(log)
 
     def set_drained(self, drained: bool) -> None:
         """Forbid or allow this node to take leadership. It keeps its partitions until `hand_over`."""

@@ -23,8 +23,6 @@ _REGIONS_MIN: Final = 3
 
 def check_fast_failover(home: str, logs: Collection[str], members: Collection[Member], roster: Roster) -> None:
     """Raise Rejected if partitions can't have fast failover, and NotAccepted if that can't be checked now."""
-    if older := sorted({each.node or each.name for each in members if not each.knows_fast_failover}):
-        raise Rejected(f"An older release, which ignores fast failover, runs on {', '.join(older)}. Update it first.")
     led = {each.log: each for member in members for each in member.partitions if each.leads and each.log in logs}
     if any(not each.copies for each in led.values()):
         raise Rejected(

@@ -51,4 +51,4 @@ async def headroom_of(cluster: Cluster, members: Collection[str]) -> dict[str, H
             reports[report.member] = report
         if not (missing := sorted({*members} - reports.keys())):
             return reports
-    raise NotAccepted(f"{', '.join(missing)} does not report its free disk space. It is busy, or an older release.")
+    raise NotAccepted(f"{', '.join(missing)} does not report its free disk space. It may be busy.")

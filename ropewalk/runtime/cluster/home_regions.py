@@ -34,7 +34,7 @@ class _StoredHomes(msgspec.Struct, frozen=True, omit_defaults=True):
 
     regions: Mapping[str, str]
     fast_failover: list[str] = []
-    """The entries of `regions` that have fast failover. Releases up to 0.7.0 ignore it."""
+    """The entries of `regions` that have fast failover."""
 
 
 class HomeRegions:
@@ -144,8 +144,6 @@ class HomeRegions:
 
 def check_home(region: str, targets: Sequence[str], members: Collection[Member], roster: Roster) -> None:
     """Raise Rejected if a region can't be the home of services or partitions, and NotAccepted if it can't now."""
-    if older := sorted({each.node or each.name for each in members if each.home_regions_version is None}):
-        raise Rejected(f"An older release, which ignores home regions, runs on {', '.join(older)}. Update it first.")
     regions = ({each.region for each in members} | {each.region for each in roster.values()}) - {""}
     if region not in regions:
         advice = f"The regions are {', '.join(sorted(regions))}." if regions else "Start each node with --region."

@@ -85,27 +85,25 @@ class Member(msgspec.Struct, frozen=True):
     """The name of its node, if it is one of several workers."""
     workers: int = 1
     """Its node's number of workers."""
-    home_regions_version: int | None = None
-    """The version of the home regions that it has read, or None if its release has none."""
+    home_regions_version: int = 0
+    """The version of the home regions that it has read."""
     attention: Sequence[AttentionEntry] = ()
-    """The entries behind `warnings`. Releases up to 0.4.0 send only the texts."""
+    """The entries behind `warnings`."""
     compiled: bool = False
     """True if it runs its hot modules as C extensions. Otherwise `why_uncompiled` has the reason."""
     why_uncompiled: str = ""
-    reads_discards: bool = False
-    """True if its release can read a record that discards dead letters."""
-    balances_services: bool = False
-    """True if its release evens out the leaders of each service, and not only their total."""
     ephemeral: bool = False
     """True if it is a disposable instance, which never returns once it has ended."""
     apps: Mapping[str, AppRelease] = {}
-    """The code of each of its apps. Releases up to 0.6.0 send none."""
+    """The code of each of its apps."""
     notices: Sequence[AttentionEntry] = ()
     """The entries that are shown, but need no attention."""
-    knows_fast_failover: bool = False
-    """True if its release places logs for a home region with fast failover."""
     release: str = UNREPORTED_RELEASE
     """Its release of Ropewalk, such as "0.10"."""
+    reads_discards: bool = True
+    balances_services: bool = True
+    knows_fast_failover: bool = True
+    """Only nodes of release 0.9.0 read these three. Without them, they would take this node for an older one."""
 
     @property
     def leading(self) -> list[str]:

@@ -104,7 +104,7 @@ class Pins:
     async def pinning(self, name: str, kind: str, log: str = "", *, within_s: float) -> AsyncIterator[RemotePin]:
         """Hold a pin on the node `name` until the block ends.
 
-        Raises Unreachable if the node has ended or its release has no pins, and TimeoutError after `within_s`.
+        Raises Unreachable if the node has ended, and TimeoutError after `within_s`.
         """
         pin = RemotePin(cast(RpcTransport, self._rpc.transport), name)
         now_s = asyncio.get_running_loop().time

@@ -59,7 +59,7 @@ class PurgedLog(msgspec.Struct, frozen=True):
     """A purged partition. No file of its `nodes` has a record up to the position `trimmed`.
 
     `blobs_kept` counts the files in the service's own format, such as a ledger's, which a purge doesn't rewrite.
-    `kept` lists the finished work and dead letters that stay. It is None if all `nodes` run release 0.3.0.
+    `kept` lists the finished work and dead letters that stay.
     """
 
     partition: str
@@ -172,7 +172,7 @@ class Purger:
             except TimeoutError:
                 raise NotAccepted(f"{name} is still adding a replica. Purge when it has finished.") from None
             except Unreachable as error:
-                # An earlier release moves no replicas, and a node that has ended fails the first step.
+                # A node that has ended fails the first step.
                 if isinstance(error, Blocked):
                     raise
         return pins
@@ -204,7 +204,7 @@ class Purger:
                     purges_at(node), msgspec.msgpack.encode(step), deadline_s=MOVE_S
                 )
             except RopewalkError as error:
-                return _Done(failure=f"{sentence(error)} If it runs release 0.2.0, update it.")
+                return _Done(failure=sentence(error))
             done = msgspec.msgpack.decode(reply, type=_Done)
         return done
 

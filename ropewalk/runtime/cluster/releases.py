@@ -15,7 +15,6 @@ With `lead_on_traffic`, a "schema" covers the code too, and these rules are adde
 Each node applies them to its own view of the members. `ropewalk.runtime.cluster.rollout` does the I/O.
 
 Promise:    nodes with the same view choose the same schema, and a handover to it doesn't change that choice.
-Not given:  anything for nodes up to release 0.6.0, which report no schema. They count as having any.
 Pure:       no I/O, clock or randomness.
 Checked by: tests/app/test_overlapping_deploys.py
 """

@@ -201,10 +201,8 @@ class Rollout:
     def update_gates(self, *, expects_deploy: bool = False) -> None:
         """Send forwarded calls through a gate if releases may overlap, and else straight to their leaders."""
         has_other_code = expects_deploy or (bool(self._membership.known) and self._releases().overlap)
-        # A node that reports no release may not know stamps, and then takes a stamped retry for another call.
-        all_read_stamps = all(each.apps for each in self._membership.known.values() if self._leads_app(each))
         is_waiting = self.promotion is not None and self.promotion.is_waiting
-        is_needed = all_read_stamps and (has_other_code or is_waiting)
+        is_needed = has_other_code or is_waiting
         for each in self._handles():
             each.remote.gate = TrafficGate(each, self._forwarding, self.promotion) if is_needed else None
 
@@ -414,9 +412,6 @@ class Rollout:
             # The sender may take the lead before this process has looked.
             self.update_gates(expects_deploy=True)
         return b""
-
-    def _leads_app(self, member: Member) -> bool:
-        return not {*self._logs}.isdisjoint(member.leading)
 
     def _handles(self) -> list[PlacedPartition]:
         return [each for each in map(self._replicas.handles.get, self._logs) if isinstance(each, PlacedPartition)]

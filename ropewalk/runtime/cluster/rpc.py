@@ -48,7 +48,7 @@ class NodeRequest(msgspec.Struct, frozen=True):
     digest: tuple[str, int] | None = None
     read: str = ""
     polls: bool = False
-    """Whether the sender repeats a request for a digest while the reply `is_pending`. Releases up to 0.2.0 don't."""
+    """Whether the sender repeats a request for a digest while the reply `is_pending`."""
     empty: bool | None = None
     is_move: bool = False
     """True if an operator has asked for the `lead`. With `lead_on_traffic`, the node's whole release then leads."""

@@ -61,7 +61,7 @@ class RunningCuts:
             self._leaders = ()
         reason = "Their leaders are changing."
         if missing := ", ".join(sorted(set(logs) - traces.keys())):
-            reason = f"No node leads {missing}, or one with an older release does."
+            reason = f"No node leads {missing}."
         elif unknown := ", ".join(sorted(traces.keys() - set(logs))):
             reason = f"This node lacks {unknown}. Ask a node that runs the newer program."
         raise NotAccepted(f"The partitions can't be read at one moment now. {reason}", retry_after_s=1.0)

@@ -10,7 +10,6 @@ An idle leader sleeps while its process is pinged steadily. After a gap it may h
 polls its log again. Both are also woken by the log's announcements.
 
 Promise:    a sleeping follower learns of a dead, silent or stopped leader as soon as with pings of its own.
-Not given:  sleep under a leader of an earlier release, which reports no positions.
 Checked by: tests/runtime/partition/test_leader_watch.py
 """
 

@@ -305,10 +305,7 @@ class Arguments:
 
     def with_stored_rows(self, json: bytes, bytes_max: float = math.inf) -> bytes:
         """Return an object for a later run. An upgrade needs rows and reshaped input as stored, if there is room."""
-        if (
-            not (names := self._with_rows + self._reshaping)
-            or self._code.derived[old_stamps.may_have_oldest_workers, self._code]
-        ):
+        if not (names := self._with_rows + self._reshaping):
             return json
         given, values = self._members(json), self.decode(json)
         validated = self._members(bytes(given.pop(VALIDATED, b"{}")))

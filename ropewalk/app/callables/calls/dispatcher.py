@@ -19,7 +19,7 @@ from typing import Any, Final, NamedTuple, Protocol, TypeVar, cast
 import msgspec
 
 from ropewalk.app.callables.calls.functions import Command, Function, Options
-from ropewalk.app.callables.calls.rerouting import Rerouter, ask_map_version, reader_for_retry
+from ropewalk.app.callables.calls.rerouting import Rerouter, reader_for_retry
 from ropewalk.app.database.key_placement.routing import BATCH_KEY
 from ropewalk.app.database.messages import CALLS, KEY_REUSED, QUERY_CALLS, REROUTE, STAMPED_CALLS, Call, encode_query
 from ropewalk.core.earlier_ids import EarlierId, rekeyed
@@ -118,12 +118,9 @@ async def send_ordered(node: Node, batch: OrderedBatch, *, deadline_s: float) ->
 
     A split reroutes all remaining calls together, so they stay in order.
     """
-    ends_s, has_batch_key = asyncio.get_running_loop().time() + deadline_s, True
-    if len(node.partitions) == 1 and batch.remaining():
-        # It may split at any time. But to an earlier release, the batch key makes a retry another command.
-        has_batch_key = await ask_map_version(node.partitions[0], deadline_s=deadline_s, on_leader=True) is not None
-    if not await _send_remaining(node, batch, has_batch_key=has_batch_key):
-        await reroute(node, ends_s, lambda _: _send_remaining(node, batch, has_batch_key=True))
+    ends_s = asyncio.get_running_loop().time() + deadline_s
+    if not await _send_remaining(node, batch):
+        await reroute(node, ends_s, lambda _: _send_remaining(node, batch))
 
 
 def rerouting_of(commands: Mapping[str, Function[Any, Any]], node: ServiceHandle) -> Rerouting:
@@ -190,10 +187,10 @@ async def _read_again(
     return await reroute(node, ends_s, attempt)
 
 
-async def _send_remaining(node: Node, batch: OrderedBatch, *, has_batch_key: bool) -> bool | None:
+async def _send_remaining(node: Node, batch: OrderedBatch) -> bool | None:
     """Send the calls without a result to their homes. Return True, or None if some must be rerouted."""
     running = [
-        batch.run_at(node.partitions[number], [*map(_with_batch_key, calls)] if has_batch_key else calls)
+        batch.run_at(node.partitions[number], [*map(_with_batch_key, calls)])
         for number, calls in (await _by_home(node, batch)).items()
         if calls
     ]

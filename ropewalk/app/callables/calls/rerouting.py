@@ -16,7 +16,7 @@ from typing import Final, TypeVar, cast
 from ropewalk.app.database import messages
 from ropewalk.core.machine import Resharding
 from ropewalk.core.partitioning import Partitioning, count_of
-from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
+from ropewalk.errors import NotAccepted, OutcomeUnknown
 from ropewalk.runtime.deploy_rules import DEPLOY_RULES
 from ropewalk.runtime.handles import PartitionHandle, ServiceHandle
 from ropewalk.runtime.inspections import Inspection
@@ -95,20 +95,8 @@ async def under_one_map(node: Node, read: Callable[[Sequence[PartitionHandle], P
 
 
 async def _agree(partitions: Sequence[PartitionHandle]) -> bool:
-    versions = await ask_each(partitions, lambda number: ask_map_version(partitions[number]))
-    return set(versions) <= {len(partitions), None}
-
-
-async def ask_map_version(
-    partition: PartitionHandle, *, deadline_s: float = ONE_MAP_S, on_leader: bool = False
-) -> int | None:
-    """Return `map_version_of` a replica, or None if it is of an earlier release, which never splits."""
-    try:
-        return await _MAP_VERSION.of(partition, None, deadline_s=deadline_s, on_leader=on_leader)
-    except NotAccepted as error:
-        if isinstance(error.__cause__, Rejected):
-            return None
-        raise
+    versions = await ask_each(partitions, lambda at: _MAP_VERSION.of(partitions[at], None, deadline_s=ONE_MAP_S))
+    return set(versions) <= {len(partitions)}
 
 
 def map_version_of(replica: LocalPartition) -> int:

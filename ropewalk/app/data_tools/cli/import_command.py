@@ -42,7 +42,6 @@ from ropewalk.cli_toolkit.client import (
     NoService,
     NotDone,
     Refusal,
-    WrongService,
     client_options,
     json_of,
     json_with,
@@ -120,9 +119,7 @@ def import_rows(
             validated_tables={table: described["tables"][table] for table in validated},
             warn=warn,
         )
-        # Release 0.3.0 lists no tables, and refuses `is_exported`.
-        guards_exports = "tables" in described and not revalidate
-        run = _Import(client, command, name or file.name, as_json=as_json, guards_exports=guards_exports)
+        run = _Import(client, command, name or file.name, as_json=as_json, guards_exports=not revalidate)
         is_quiet = as_json or dry_run
         with Progress(console=error_console(), transient=True, disable=is_quiet) as progress, TemporaryFile() as copy:
             rows = read_file(file, reader, encoding, progress)
@@ -177,7 +174,7 @@ class _Import:
         self._client, self._command, self._as_json = client, command, as_json
         self.scope = checksum(command.encode(), b"\0", name.encode(errors="surrogateescape"))
         self.counts = Imported()
-        self._line, self._is_recorded = 0, True
+        self._line = 0
         self._unconfirmed = 0
         self._earlier: set[int] = set()
         self._parents: dict[int, list[int]] = {}
@@ -192,16 +189,7 @@ class _Import:
     def begin(self, rows: RowSpool, intent: Intent, row_parameter: str, *, checks_zones: bool) -> None:
         """Decide which rows to send. Raises if the file needs an option."""
         self._rows, self._run = rows, ImportRun(rows.keys, self._find)
-        try:
-            last = self._ask(ReadRecord(self._command, self.scope.hex()))
-        except Denied:
-            raise
-        except (Refusal, WrongService):
-            if intent is Intent.AGAIN:
-                raise click.ClickException("A node runs an earlier release. Use a new --name, not --again.") from None
-            warn("A node runs an earlier release, so rows that any file with this name had are skipped.")
-            self._is_recorded = False
-            return
+        last = self._ask(ReadRecord(self._command, self.scope.hex()))
         self._run.follow(last.record, last.age_s, intent)
         if self._run.notice:
             warn(self._run.notice)
@@ -231,8 +219,7 @@ class _Import:
         places = [place for place in range(len(self._rows.keys)) if place not in run.done]
         self.counts.already_imported = len(run.done)
         try:
-            if self._is_recorded:
-                self._earlier = {*run.imported_among(places)}
+            self._earlier = {*run.imported_among(places)}
             self._save(has_ended=not places)
             self._send_all(progress.track(places, description="Sending"), waiting)
             for is_alone, groups in groupby(parents_first(waiting, self._parents), lambda each: len(each) == 1):
@@ -273,7 +260,7 @@ class _Import:
         self._unconfirmed, unknown_before = len(commands), self._client.unknown_outcomes
         results = iter(self._post("/commands", commands, _RESULTS)["results"] if commands else ())
         # After a lost response, this run's own rows come back as repeats.
-        is_retry = self._is_recorded and self._client.unknown_outcomes > unknown_before
+        is_retry = self._client.unknown_outcomes > unknown_before
         for place, row in batch.items():
             result = {"refused": {"code": "unreadable", "detail": row.problem}} if row.problem else next(results)
             # A repeat whose numbers are spelled in another way is also refused, as `key_reused`.
@@ -321,7 +308,7 @@ class _Import:
         return imported
 
     def _save(self, *, has_ended: bool) -> None:
-        if self._is_recorded and (has_ended or not self._run.needs_last_record):
+        if has_ended or not self._run.needs_last_record:
             self._ask(SaveRecord(self._command, self.scope.hex(), self._run.record(has_ended=has_ended)))
 
     def _ask(self, request: ImportRequest) -> ImportReply:

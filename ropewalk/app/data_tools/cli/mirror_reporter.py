@@ -74,7 +74,7 @@ class MirrorReporter:
             self._is_due.clear()
 
     def _try(self, *, repeats: bool) -> None:
-        # The app may be down, or run release 0.4.0.
+        # The app may be down.
         with suppress(click.ClickException):
             if condition := self.condition:
                 self.send(condition, repeats=repeats)

@@ -21,7 +21,6 @@ from typing import Any, Final, NamedTuple, cast
 from urllib.parse import urlsplit
 
 import click
-import httpx
 import msgspec
 from click.core import ParameterSource
 from msgspec.structs import replace
@@ -215,10 +214,7 @@ def _send(client: CommandClient, path: str, app: str, reason: str, step: RepairS
     while True:
         try:
             response = client.exchange(path, body, media="application/json")
-        except Denied as denial:
-            if denial.name == "not_signed_in":
-                detail = f"{denial.problem['detail']} A node of 0.4.0 or earlier answers so too: it has no repairs."
-                raise Denied({**denial.problem, "detail": detail}, url=httpx.URL(path)) from None
+        except Denied:
             raise
         except Refusal as refusal:
             raise Refuse(refusal.name, refusal.message) from None
@@ -340,10 +336,7 @@ def _selected(request: _Request, reader: RowReader, url: str, app: str | None) -
 
 def _warn_of_copies(send: Callable[[FindCopies], StepReply], table: str, plan: RepairPlan | None) -> None:
     """Warn of unfinished work, and name that which holds a plan's rows, or without a plan any row of the table."""
-    copies = RowCopies()
-    # A node of an earlier release refuses the step.
-    with suppress(Refuse):
-        copies = send(FindCopies(table)).copies or copies
+    copies = send(FindCopies(table)).copies or RowCopies()
     if copies.is_complete and not copies.has_work:
         return
     warn("Warning: unfinished runs and jobs keep the values that they have already read or were given.")

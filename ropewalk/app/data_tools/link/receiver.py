@@ -46,11 +46,7 @@ from ropewalk.app.state_machine.followed_tables.messages import (
 )
 from ropewalk.core.machine import NO_ID
 from ropewalk.core.partitioning import count_of
-from ropewalk.errors import Rejected
 from ropewalk.runtime.node import Node
-
-_FIRST_VERSION: Final = 4
-"""The first version of an app's machine whose nodes know links."""
 
 _DIVISIBLE: Final = ("too_large", "timeout")
 """The refusals that a smaller step may avoid."""
@@ -86,11 +82,7 @@ class LinkReceiver:
         return {name: each.source for name, each in self.state.stored.tables.items() if name in owned}
 
     async def read(self) -> LinkState:
-        """Return the stored state. Raises Rejected while a node runs a release without links."""
-        logs = {each.log_name for each in self._node.partitions}
-        for member in await self._node.cluster.living_members():
-            if any(each.log in logs and each.program.version < _FIRST_VERSION for each in member.partitions):
-                raise Rejected(f"{member.name} runs a release of Ropewalk without links. Update all nodes first.")
+        """Return the stored state."""
         await self._submit(LinkStep())
         await self._remove_garbage()
         return self.state

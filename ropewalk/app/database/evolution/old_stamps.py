@@ -195,12 +195,6 @@ def placed(
     return replace(stamp, app=replace(stamp.app, tables=tables))
 
 
-def may_have_oldest_workers(code: AppCode) -> bool:
-    """Return True if a leader or a worker of release 0.3.0 may read an app's arguments."""
-    schema = code.accepted_schema or Schema()
-    return any(each.omits_stamps or not schema.history for each in schema.tables.values())
-
-
 def untyped_row_problem(data: object, name: str, code: AppCode, stored: Schema, forgotten: Collection[str]) -> str:
     """Return why a deploy may misread an object in a step's result that resembles a row, as a sentence's end."""
     table, own = stored.tables[name], code.tables[name].upgrade_name

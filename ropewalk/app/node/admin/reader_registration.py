@@ -15,15 +15,12 @@ from ropewalk.runtime.partition.local import LocalPartition
 
 
 async def store_reads(node: Node, reader: str, reads: Reads) -> None:
-    """Replace a reader's registration. Raises NotAccepted while a node of release 0.8.0 leads."""
-    call = registration_call(reader, reads)
-    # Such a leader would log the unknown command as an error in the app.
-    await _KNOWS_COMMAND.of(node.at(call.partition_key), None, on_leader=True)
-    await send_built_in(node, call, NO_ID, None)
+    """Replace a reader's registration."""
+    await send_built_in(node, registration_call(reader, reads), NO_ID, None)
 
 
 async def _answer(_: LocalPartition, __: None) -> None:
-    """Return nothing. A release without the command lacks this inspection."""
+    """Return nothing. A node of release 0.9.0 registers no reader unless the leader answers this."""
 
 
 _KNOWS_COMMAND: Final = Inspection("app.registers_readers", _answer, question=None, result=None)

@@ -12,7 +12,6 @@ import msgspec
 from ropewalk.app.callables.calls.rerouting import Rerouter
 from ropewalk.app.database.messages import KEY_REUSED, REROUTE, Call, value_in
 from ropewalk.app.database.store.keys import first_value
-from ropewalk.app.errors import Refuse
 from ropewalk.app.node.local_backend import retrying
 from ropewalk.app.state_machine.execution.mirror_reports import REPORT_MIRROR, MirrorReceipt, MirrorReport
 from ropewalk.app.state_machine.execution.repairs import ERASE_DELETED, REPAIR, Repair
@@ -39,14 +38,8 @@ async def send_repair(node: Node, repair: Repair, *, request_id: bytes, caller: 
 async def send_step(node: Node, step: bytes, *, who: str, reason: str, caller: Caller | None) -> bytes:
     """Run an encoded step of `repairs`, and return its reply. Raises as the call of a command does."""
     call = Call(REPAIR, msgspec.json.encode(Repair("", b"", "", who, reason, step=msgspec.Raw(step))))
-    try:
-        # Steps may be repeated, and a stored reply would keep values from a purge.
-        return (await send_built_in(node, call, NO_ID, caller, node.partitions[0]))[0]
-    except Refuse as refusal:
-        # Release 0.4.0 ignores the step, and looks for a table without a name.
-        if refusal.code == "not_found":
-            raise Refuse("earlier_release", "The leader runs an earlier release. Finish the upgrade first.") from None
-        raise
+    # Steps may be repeated, and a stored reply would keep values from a purge.
+    return (await send_built_in(node, call, NO_ID, caller, node.partitions[0]))[0]
 
 
 async def send_mirror_report(node: Node, report: MirrorReport) -> MirrorReceipt:

@@ -108,7 +108,7 @@ async def _current_counts(partition: PartitionHandle, peers: Sequence[PartitionH
     except NotAccepted as error:
         if local is not None or not isinstance(error.__cause__, Rejected):
             raise
-    # The leader lacks the inspection, as in release 0.4.0, or in code without jobs.
+    # The leader lacks the inspection if its code has no jobs.
     logs = [each.log_name for each in peers]
     sent = await ask_each(peers, lambda number: partition.last_sent(logs[number]))
     accepted = await ask_each(peers, lambda number: partition.last_accepted(logs[number]))

@@ -178,11 +178,7 @@ async def _wait_until_run(
     while (head := (await _QUEUE_HEAD.of(partition, None, on_leader=True))[1]) and head < stop:
         is_waiting = True
         if handlers:
-            # A leader of release 0.4.0 tells only the head of its queue.
-            with suppress(NotAccepted):
-                start, is_waiting = await _NEXT_EVENT.of(
-                    partition, (handlers, max(start, head), stop), on_leader=True
-                )
+            start, is_waiting = await _NEXT_EVENT.of(partition, (handlers, max(start, head), stop), on_leader=True)
             if start >= stop:
                 return
             if awaited and start > awaited:

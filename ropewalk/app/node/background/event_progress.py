@@ -18,7 +18,7 @@ from weakref import WeakKeyDictionary
 
 from ropewalk.app.callables.registry import Registry
 from ropewalk.app.state_machine.machine import AppMachine
-from ropewalk.errors import NotAccepted, Rejected, RopewalkError
+from ropewalk.errors import RopewalkError
 from ropewalk.events.messages import Ends
 from ropewalk.host.retry_loops import schedule
 from ropewalk.runtime.inspections import Inspection
@@ -147,18 +147,10 @@ async def wait_for_events(apps: Sequence[Node]) -> None:
     began_s = now_s()
     for app in apps:
         pauses_s = schedule(_PAUSES_S)
-        while (waited_s := now_s() - began_s) < WAIT_MAX_S and not await _has_handled(app, waited_s):
+        while (waited_s := now_s() - began_s) < WAIT_MAX_S:
+            if await _MAY_TIME_OUT.of(app.partitions[0], waited_s, on_leader=True):
+                break
             await asyncio.sleep(next(pauses_s))
-
-
-async def _has_handled(app: Node, waited_s: float) -> bool:
-    try:
-        return await _MAY_TIME_OUT.of(app.partitions[0], waited_s, on_leader=True)
-    except NotAccepted as error:
-        if isinstance(error.__cause__, Rejected):
-            # The leader lacks the inspection, as in release 0.8.0.
-            return True
-        raise
 
 
 async def _may_time_out(replica: LocalPartition, waited_s: float) -> bool:

@@ -61,7 +61,7 @@ async def wait_for_linked_calls(node: Node) -> None:
             lag_s = await _LAG.of(node.partitions[0], None, on_leader=True)
         except NotAccepted as error:
             if isinstance(error.__cause__, Rejected):
-                # The leader lacks the inspection, as in release 0.4.0.
+                # The leader lacks the inspection if it runs without a link.
                 return
             raise
         if lag_s is None:

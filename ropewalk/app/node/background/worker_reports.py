@@ -20,7 +20,7 @@ from ropewalk.http.clients.client import ServiceClient, connect
 from ropewalk.http.endpoints import CallOptions
 from ropewalk.http.router import Router
 from ropewalk.observability.error_groups import ErrorGroup, FunctionKey, add_group
-from ropewalk.observability.function_meters import CallCounts, FunctionMeters
+from ropewalk.observability.function_meters import CallCounts
 from ropewalk.runtime.handles import ServiceHandle
 from ropewalk.runtime.node import Node
 from ropewalk.runtime.operations import DEADLINE_PARAMETER
@@ -47,25 +47,22 @@ async def reporting_to(urls: Sequence[str], code: Registry) -> AsyncIterator[Non
     async def repeat() -> None:
         while True:
             await asyncio.sleep(_EVERY_S)
-            await _send(client, code.meters)
-            if functions := code.deploy_waits.take():
-                # In a report of its own, since a node of release 0.7.0 refuses this field.
-                with suppress(RopewalkError):
-                    await client.ask(REPORT, WorkerReport(awaiting_deploy=functions), deadline_s=_EVERY_S)
+            await _send(client, code)
 
     name_release(code)
     async with connect(urls) as client:
         async with background_tasks(repeat()):
             yield
-        await _send(client, code.meters)
+        await _send(client, code)
 
 
-async def _send(client: ServiceClient, meters: FunctionMeters) -> None:
+async def _send(client: ServiceClient, code: Registry) -> None:
+    meters, awaiting = code.meters, code.deploy_waits.take()
     errors = [meters.errors.pop(id_) for id_ in [*meters.errors][:_GROUPS_MAX]]
-    if (counts := meters.take_counts()) or errors:
-        # A node of an earlier release lacks the route.
+    if (counts := meters.take_counts()) or errors or awaiting:
+        # A lost report costs only figures in the console.
         with suppress(RopewalkError):
-            await client.ask(REPORT, WorkerReport([*counts.items()], errors), deadline_s=_EVERY_S)
+            await client.ask(REPORT, WorkerReport([*counts.items()], errors, awaiting), deadline_s=_EVERY_S)
 
 
 async def _receive(node: ServiceHandle, report: WorkerReport, _: CallOptions) -> bool:

@@ -63,7 +63,7 @@ class StepAttempt(Step, frozen=True, kw_only=True):
         if not isinstance(key, str | int | UUID):
             raise AppUsageError(f"The `key` of `once_in` has the type {type(key).__name__}. Use str, int or UUID.")
         if identity.incarnation is None:
-            raise NotAccepted("`once_in` works once all nodes run a release after 0.5.0. Finish the upgrade.")
+            raise NotAccepted("This attempt has no incarnation, which `once_in` needs. The next one has.")
         call = partial(function, *args, **kwargs)
         # Only a caller that retries its transaction may repeat a key.
         uses, use = self._uses.setdefault(str(key), []), _comparable(call)

@@ -32,7 +32,7 @@ from ropewalk.runtime.node import Node
 from ropewalk.runtime.online_split import SplitPlan, SplitRequest, SplitStatus
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.scale_out import measured_costs
-from ropewalk.runtime.split_preflight import check_headroom, check_releases
+from ropewalk.runtime.split_preflight import check_headroom
 from ropewalk.storage.read_levels import STRONG
 
 _ANSWER_S: Final = 3.0
@@ -51,16 +51,13 @@ _LOSS_REPORTED: Final = 0.05
 
 
 class _Report(msgspec.Struct, frozen=True):
-    """A leader's state. `undelivered` has the number of the first waiting message for each other service's log.
-
-    `is_cancelled` is None from release 0.4.0, which can't cancel.
-    """
+    """A leader's state. `undelivered` has the number of the first waiting message for each other service's log."""
 
     map: PartitionMap
     progress: SplitProgress
     obstacles: Sequence[str]
     undelivered: Mapping[str, int] = {}
-    is_cancelled: bool | None = None
+    is_cancelled: bool = False
     spanning_share: float = 0.0
 
 
@@ -73,7 +70,7 @@ class AppSplitter:
     async def begin(self, request: SplitRequest, caller: Caller | None) -> SplitPlan:
         """Start a split, unless it is running or done. Raises Rejected, with the cause, before anything changes."""
         node = self._node
-        check_releases(members := await node.cluster.living_members())
+        members = await node.cluster.living_members()
         report = await self._report(COORDINATOR)
         await node.refresh_topology()
         before, running = report.map, report.progress.target
@@ -112,9 +109,6 @@ class AppSplitter:
 
     async def cancel(self, caller: Caller | None) -> bool:
         """Cancel the split, or return False if it is cancelled. Raises Rejected if none runs, or it has switched."""
-        reports = await self._reports(range(len(self._node.partitions)))
-        if any(each.is_cancelled is None for each in reports.values()):
-            raise Rejected("An older release of Ropewalk, which can't cancel a split, still leads. Update all nodes.")
         try:
             if await self._submit(CANCEL_CALL, caller) == b"true":
                 return True
@@ -183,7 +177,7 @@ class AppSplitter:
         name, first = self._node.name, await self._report(COORDINATOR)
         progress, target = first.progress, first.progress.target
         if target is None:
-            return SplitStatus(name, first.map.partitions, "done", is_cancelled=bool(first.is_cancelled))
+            return SplitStatus(name, first.map.partitions, "done", is_cancelled=first.is_cancelled)
 
         async def report_of(number: int) -> _Report:
             try:

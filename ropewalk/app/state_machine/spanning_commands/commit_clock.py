@@ -14,7 +14,6 @@ One that has waited can't always run again, since a run with another `uuid4()` o
 
 Promise:    a command's time is not before that of a command that it follows by a conflict, nor after its record's.
             If both publish events in different logs, the later one's have a higher `time_ns`.
-Not given:  any of this while a leader of release 0.4.0 takes part.
 Checked by: tests/app/state_machine/spanning_commands/test_time.py
 """
 

@@ -51,7 +51,6 @@ def unpack_document(client: CommandClient, content: msgspec.Raw, options: Mappin
     """Have the server unpack a document, with those parameters of `$unpack` that are set. Raises Refusal."""
     body: object = content
     if any(options.values()):
-        # A node of an earlier release refuses this form. It would ignore parameters in the URL.
         given = [
             {"name": name, "valueBoolean" if it is True else "valueString": it} for name, it in options.items() if it
         ]

@@ -16,7 +16,6 @@ import codecs
 import io
 from collections import Counter, deque
 from collections.abc import Iterator, Mapping, Sequence, Set
-from contextlib import suppress
 from tempfile import SpooledTemporaryFile
 from typing import IO, Final, cast
 from unicodedata import normalize
@@ -24,7 +23,6 @@ from unicodedata import normalize
 import msgspec
 
 from ropewalk.core import DEADLINE_MAX_S, Checksum, encoding_of
-from ropewalk.errors import Rejected
 from ropewalk.host import open_tasks
 from ropewalk.http import CallOptions, ask_as, bad_request, report_ignored
 from ropewalk.runtime import Reply, ServiceHandle
@@ -114,12 +112,10 @@ async def import_file(node: ServiceHandle, file: IO[bytes], terms: CallOptions, 
 async def _continued_with_foreign_skus(node: ServiceHandle, batch: Batch, terms: CallOptions) -> set[str]:
     """Return the handles of the products that a batch continues with the SKU of another product."""
     handles = {row.sku: each.handle for each in batch.products if each.adds for row in each.variants}
-    owners: dict[str, str] = {}
-    if handles:
-        # A node of an earlier release lacks the query. It still refuses the row when the import reaches it.
-        with suppress(Rejected):
-            query = GetOwners(list(handles))
-            owners = await ask_as(node.companions[catalogue.NAME], query, dict[str, str], deadline_s=terms.left_s)
+    if not handles:
+        return set()
+    query = GetOwners(list(handles))
+    owners = await ask_as(node.companions[catalogue.NAME], query, dict[str, str], deadline_s=terms.left_s)
     return {handles[sku] for sku, owner in owners.items() if owner != handles[sku]}
 
 

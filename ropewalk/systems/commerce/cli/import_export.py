@@ -61,9 +61,6 @@ def import_(client: CommandClient, file: Path, *, dry_run: bool, as_json: bool) 
     It is read as spreadsheets save it. Rows with errors are listed, and the others imported. A quantity counts only
     for a new SKU. FILE may be gzipped; - is standard input. Exits with 1 if any row was not imported.
     """
-    if dry_run and "/stocktake" not in client.get("/openapi.json", json_with(paths=dict))["paths"]:
-        # An earlier release ignores the parameter, and would import the file.
-        raise click.ClickException("This shop runs a release without dry runs. Upgrade it first.")
     try:
         path = "/catalogue?dry_run=true" if dry_run else "/catalogue"
         imported = client.upload(path, lambda: read_chunks(file), _IMPORTED, key=uuid4().hex)

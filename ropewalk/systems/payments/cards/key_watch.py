@@ -55,7 +55,7 @@ async def _poll(service: ServiceHandle, recorded: dict[str, list[bytes]]) -> NoR
         for shard in service.partitions:
             if recorded.get(shard.log_name):
                 continue
-            # The shard may be down, or on a node of release 0.6.0, which rejects the query.
+            # The shard may be down.
             with suppress(RopewalkError):
                 read = await shard.read(query, level=ANY_STALENESS)
                 recorded[shard.log_name] = decode_value(read.answer, list[bytes])

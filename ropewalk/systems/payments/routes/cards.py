@@ -44,7 +44,6 @@ from ropewalk.systems.payments.cards.commands import (
 from ropewalk.systems.payments.cards.limits import CARDS_ISSUED_MAX
 from ropewalk.systems.payments.cards.masking import masked
 from ropewalk.systems.payments.cards.tokens import CardKey, is_card_number
-from ropewalk.systems.payments.routes.older_leaders import advising_upgrade
 from ropewalk.systems.payments.routes.ownership import BY_HANDLER, BY_ROUTING, bank_of
 
 A = TypeVar("A")
@@ -213,10 +212,7 @@ async def _get_card(service: ServiceHandle, asked: GetCard, terms: CallOptions) 
 async def _change_card(service: ServiceHandle, asked: CardChanges, terms: CallOptions) -> Reply:
     fields = {name.replace("_cents", "_minor"): value for name, value in msgspec.to_builtins(asked).items()}
     fields["token"] = _parse_token(asked.token)
-    with advising_upgrade():
-        reply = await _CARDS.submit(
-            service, ChangeCard(**fields), terms, partition=service.partition_of(asked.routing)
-        )
+    reply = await _CARDS.submit(service, ChangeCard(**fields), terms, partition=service.partition_of(asked.routing))
     return Reply(_in_cents(IssuedCard, [cast(CardChanged, reply.value).card])[0], reply.token)
 
 

@@ -129,9 +129,6 @@ async def _reverse(service: ServiceHandle, asked: Reversal, terms: CallOptions) 
     while left_s := terms.left_s:
         try:
             answer = await partition.read(query, level=STRONG, deadline_s=left_s)
-        except Rejected:
-            # A node of an earlier release lacks the query, and can only report that the reversal has begun.
-            return reply
         except NotAccepted:
             pass
         else:

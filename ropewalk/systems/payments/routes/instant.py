@@ -12,7 +12,6 @@ Checked by: tests/systems/payments/routes/test_instant.py, test_instant_shards.p
 """
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import nullcontext
 from http import HTTPStatus
 from typing import Final
 
@@ -76,7 +75,6 @@ from ropewalk.systems.payments.iso20022.writer import write
 from ropewalk.systems.payments.iso20022.xml_parser import parse
 from ropewalk.systems.payments.routes.instant_answers import take_answer
 from ropewalk.systems.payments.routes.instant_routing import INSTANT, do, locate, look, status_of
-from ropewalk.systems.payments.routes.older_leaders import advising_upgrade
 from ropewalk.systems.payments.routes.ownership import BY_HANDLER, BY_ROUTING, bank_of, check_message_senders
 from ropewalk.systems.payments.routes.requests import ACCOUNT, ROUTING, number, signed_reader
 from ropewalk.systems.payments.routes.statements import XML, accepted
@@ -192,8 +190,7 @@ class Desk:
         command = ask_for.TakeCustomerRecall(message) if is_by_customer else ask_for.Take(message)
         if not isinstance(message, PaymentReturn):
             command = msgspec.structs.replace(command, document=pack_document(parts, uetr=uetr_of(command)))
-        with advising_upgrade() if is_by_customer else nullcontext():
-            answer, token = await do(service, http, command)
+        answer, token = await do(service, http, command)
         return self.answer(answer, token, asked=envelope.header)
 
     async def payment(self, service: ServiceHandle, http: HttpRequest) -> Response:
@@ -220,7 +217,6 @@ class Desk:
             document, token = await look(service, http, ask_for.GetDocument(key, kind), kind=bytes, shard=shard)
             return self._response(unpack_document(document), token)
         except Problem as problem:
-            # A leader of release 0.8.0 rejects that query in the same way.
             if problem.status is not HTTPStatus.NOT_FOUND:
                 raise
         message: Message
@@ -370,8 +366,7 @@ async def _get_settings(service: ServiceHandle, query: ask_for.GetInstantSetting
 
 async def _set_settings(service: ServiceHandle, body: InstantSettings, terms: CallOptions) -> Reply:
     command = ask_for.SetInstantSettings(body.routing, body.omnibus)
-    with advising_upgrade():
-        return await INSTANT.submit(service, command, terms, partition=service.partition_of(body.routing))
+    return await INSTANT.submit(service, command, terms, partition=service.partition_of(body.routing))
 
 
 _ROUTER: Final = Router(

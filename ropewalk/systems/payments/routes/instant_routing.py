@@ -25,7 +25,7 @@ from starlette.requests import Request as HttpRequest
 
 from ropewalk.access import may_not, verified_caller
 from ropewalk.core import NO_ID, NumberedEvent, Request, VectorClock, checksum
-from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
+from ropewalk.errors import NotAccepted, OutcomeUnknown
 from ropewalk.host import now_ns
 from ropewalk.http import CallOptions, EncodedRouter, LeaderHandler, Problem, not_found, submit_requests
 from ropewalk.net import Priority
@@ -159,21 +159,16 @@ async def _complete(service: ServiceHandle, routed: _RoutedCommand, terms: CallO
 async def _submit(
     service: ServiceHandle, command: Take | Decide | DecideRecall, terms: CallOptions, *, shard: int
 ) -> Reply:
-    """Submit a command, with any XML as a note before it. A leader of release 0.8.0 gets no XML."""
+    """Submit a command, with any XML as a note before it."""
     if not isinstance(command, Take) or not command.document:
         return await INSTANT.submit(service, command, terms, partition=shard)
     plain = replace(command, document=UNSET)
     encoded = ask_for.encode_command(plain)
     note = ask_for.encode_command(NoteDocument(checksum(encoded), command.document))
     requests = [Request(NO_ID, note), Request(terms.request_id, encoded)]
-    try:
-        answer, token = await submit_requests(
-            service, shard, requests, deadline_s=terms.left_s, priority=terms.priority, caller=terms.caller
-        )
-    except Rejected as error:
-        if type(error) is not Rejected:
-            raise
-        return await INSTANT.submit(service, plain, terms, partition=shard)
+    answer, token = await submit_requests(
+        service, shard, requests, deadline_s=terms.left_s, priority=terms.priority, caller=terms.caller
+    )
     return Reply(INSTANT.accepted(ask_for.decode_reply(answer)), token)
 
 
@@ -319,18 +314,8 @@ async def _sides_of(
 
 async def _sides_in(service: ServiceHandle, http: HttpRequest, uetr: str, shard: int) -> list[_Side]:
     terms = read_terms(http) if http.method != "POST" else replace(read_terms(http), level=STRONG)
-
-    async def ask(query: AnyQuery, kind: type[T]) -> T | None:
-        try:
-            return (await INSTANT.ask(service, query, terms, answer=kind, partition=shard))[0]
-        except Problem as problem:
-            if problem.status is not HTTPStatus.NOT_FOUND:
-                raise
-            return None
-
-    if (views := await ask(ask_for.FindPayments(uetr), dict[str, PaymentView])) is None:
-        # A leader of release 0.4.0 rejects that query, and has one payment for each UETR.
-        views = {uetr: view} if (view := await ask(ask_for.GetPayment(uetr), PaymentView)) else {}
+    query = ask_for.FindPayments(uetr)
+    views, _ = await INSTANT.ask(service, query, terms, answer=dict[str, PaymentView], partition=shard)
     return [_Side(shard, *each) for each in views.items()]
 
 

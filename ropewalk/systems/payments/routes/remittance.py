@@ -14,7 +14,7 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from ropewalk.errors import NotAccepted, Rejected
+from ropewalk.errors import NotAccepted
 from ropewalk.http import CallOptions, deadline_after
 from ropewalk.runtime import ServiceHandle, ask_each
 from ropewalk.systems.payments.banks.views import AccountView, StatementLine, StatementView
@@ -82,11 +82,7 @@ async def _merchants(service: ServiceHandle, statement: StatementView, *, terms:
     if not keys:
         return {}
     query = cards.encode_query(cards.GetMerchants(list(keys.values())))
-    try:
-        answer, _ = await read(service, service.partition_of(statement.account.routing), query, terms=terms)
-    except Rejected:
-        # During an upgrade, a node of release 0.2.0 may lead the shard. It has no names.
-        return {}
+    answer, _ = await read(service, service.partition_of(statement.account.routing), query, terms=terms)
     return dict(zip(keys, msgspec.msgpack.decode(answer, type=list[str]), strict=True))
 
 

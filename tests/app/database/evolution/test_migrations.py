@@ -1,10 +1,8 @@
 """Numbered migrations: their order, their input, and their effect on tables."""
 
-import asyncio
 from base64 import b32decode, b32encode
 from dataclasses import make_dataclass
 from datetime import timedelta
-from types import SimpleNamespace
 from typing import Annotated, Any
 
 import pytest
@@ -12,7 +10,6 @@ from pydantic import AfterValidator, PlainSerializer
 
 from ropewalk import App, Flow
 from ropewalk.app import AppUsageError, Encoded, Migration
-from ropewalk.app.state_machine.deploys.old_nodes import check_nodes
 from ropewalk.errors import Rejected
 from tests.app.database.evolution.test_matrix import (
     HOUR,
@@ -294,22 +291,3 @@ def test_a_table_s_upgrade_is_refused_while_a_part_of_its_rows_waits_alone():
         first.do(lambda: command.using(after=HOUR).enqueue(first.table.add(first.row(1, MONEY(5))).x))
         with pytest.raises(Rejected, match="inner_cents changes each Money"):
             test.restart(new.app)
-
-
-@pytest.mark.parametrize(("companion", "old"), [("", 4), ("-jobs", 4), ("-workflows", 7)])
-def test_a_first_migration_waits_for_nodes_that_keep_stamps(companion, old):
-    def start_beside(version, *migrations):
-        async def living_members():
-            partition = SimpleNamespace(log=f"shop{companion}/0", program=SimpleNamespace(version=version))
-            return [SimpleNamespace(name="b", partitions=[partition])]
-
-        service, cluster = (
-            App("shop", migrations=migrations).service(),
-            SimpleNamespace(living_members=living_members),
-        )
-        asyncio.run(check_nodes(SimpleNamespace(name="shop", service=service, cluster=cluster)))
-
-    start_beside(old)
-    start_beside(old + 1, CENTS)
-    with pytest.raises(Rejected, match=r"b runs Ropewalk 0\.5"):
-        start_beside(old, CENTS)

@@ -1,9 +1,7 @@
 """Older code leaves the work that it would misread to newer code, and uses no try."""
 
 import asyncio
-from http import HTTPStatus
 
-import msgspec
 import pytest
 
 from ropewalk import App, Flow
@@ -16,9 +14,7 @@ from ropewalk.coordination.jobs.messages import Poll, SplitQueue
 from ropewalk.coordination.jobs.worker import running_jobs
 from ropewalk.coordination.workflows.flow import STEP, Step
 from ropewalk.coordination.workflows.limits import ACTIVATION_TRIES
-from ropewalk.errors import NotAccepted, Rejected
-from ropewalk.http.clients.client import ServiceClient
-from ropewalk.http.problems import Problem
+from ropewalk.errors import NotAccepted
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.app.database.evolution.test_matrix import CENTS, STATE, IntEnum, data, model, release
@@ -52,42 +48,6 @@ def test_after_a_rollback_only_the_work_that_would_lose_a_part_waits(place, valu
         test.restart(new.app)
         test.advance(minutes=5)
         assert new.seen == [value] * waits
-
-
-POLL_OF_0_5 = {"type", "worker", "queues", "limit", "lease_ms", "holding", "results", "is_leaving", "number"}
-POLL_OF_0_6 = POLL_OF_0_5 | {"release", "lock"}
-
-
-def run_job_at_older_node(code, value, known_fields):
-    """Run a job on a worker whose node refuses a poll with any other field. Return the job's arguments."""
-    ask = ServiceClient.ask
-
-    async def ask_older_node(client, endpoint, body, **options):
-        if isinstance(body, Poll) and (unknown := msgspec.to_builtins(body).keys() - known_fields):
-            raise Problem(HTTPStatus.UNPROCESSABLE_ENTITY, "invalid_body", f"Unknown fields: {unknown}")
-        return await ask(client, endpoint, body, **options)
-
-    async def main():
-        patch.setattr("time.time_ns", virtual_loop().now_ns)
-        async with code.app.open(MemoryEngine(), work=False) as node, running_jobs(node, kinds_of(code.app.code)):
-            await code.function.call(value)
-
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(ServiceClient, "ask", ask_older_node)
-        run_virtual(main())
-    return code.seen
-
-
-def test_a_worker_polls_a_node_without_stamps_unless_its_app_has_migrations():
-    value = model(x=int)(x=5)
-    assert run_job_at_older_node(release("job", value, is_first=False), value, POLL_OF_0_5) == [value]
-    with pytest.raises(Rejected, match="Upgrade them first"):
-        run_job_at_older_node(release("job", value, CENTS, is_first=False), value, POLL_OF_0_5)
-
-
-def test_a_worker_with_migrations_polls_a_node_of_release_0_6():
-    value = model(x=int)(x=5)
-    assert run_job_at_older_node(release("job", value, CENTS, is_first=False), value, POLL_OF_0_6) == [value]
 
 
 def findings_of(node):

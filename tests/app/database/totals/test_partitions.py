@@ -13,10 +13,8 @@ import pytest
 from ropewalk import App, Refuse
 from ropewalk.app.database.key_placement.view import GROUPS, Scan
 from ropewalk.app.database.store.totals import is_leaving
-from ropewalk.app.state_machine.deploys.old_nodes import check_nodes
 from ropewalk.app.state_machine.splits.requests import CANCEL_CALL
 from ropewalk.core.machine import NO_ID, Request
-from ropewalk.errors import Rejected
 from ropewalk.testing.virtual_time import run_virtual
 from tests.app.database.totals.test_totals import stored_totals
 from tests.app.state_machine.spanning_commands.test_queries import IDS, LAYOUTS, A, B, C, D, network, running  # noqa: F401
@@ -178,17 +176,3 @@ def test_stored_logs_and_snapshots_from_the_middle_of_a_split_keep_their_totals(
             assert test._partitions[number].digest() == test._recovered_app(t.app.code, number).digest()
         test.restart()
         assert t.report.call_sync() == (16, -sum(range(16)))
-
-
-def test_totals_wait_for_nodes_that_adjust_them():
-    def start_beside(version):
-        async def living_members():
-            partition = SimpleNamespace(log="theatre/0", program=SimpleNamespace(version=version))
-            return [SimpleNamespace(name="b", partitions=[partition])]
-
-        cluster = SimpleNamespace(living_members=living_members)
-        asyncio.run(check_nodes(SimpleNamespace(name="theatre", service=theatre().app.service(), cluster=cluster)))
-
-    start_beside(7)
-    with pytest.raises(Rejected, match=r"b runs Ropewalk 0\.7\.0"):
-        start_beside(6)

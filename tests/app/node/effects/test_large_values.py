@@ -13,12 +13,11 @@ from ropewalk.coordination.jobs import client as jobs
 from ropewalk.coordination.jobs.limits import VALUE_BYTES_MAX
 from ropewalk.coordination.jobs.messages import Poll
 from ropewalk.coordination.jobs.worker import running_jobs
-from ropewalk.coordination.workflows import client, machine
+from ropewalk.coordination.workflows import machine
 from ropewalk.coordination.workflows.limits import JOURNAL_PAGE_BYTES
 from ropewalk.coordination.workflows.messages import GetJournal, GetJournals
 from ropewalk.coordination.workflows.routes import INCIDENTS
 from ropewalk.coordination.workflows.state import QueuedRun, RunTerms, State, Value, What
-from ropewalk.core.machine import Program
 from ropewalk.core.pagination import Paged
 from ropewalk.errors import Failed, Rejected
 from ropewalk.http import serving
@@ -276,7 +275,7 @@ def test_the_answers_that_wait_for_a_start_are_limited_by_size(monkeypatch):
     assert run_virtual(main()) == 1
 
 
-# Beside release 0.7.0.
+# Runs and polls that release 0.7.0 has stored.
 
 
 def test_a_run_of_an_earlier_release_replays_the_refusal_that_it_has_caught(monkeypatch):
@@ -295,27 +294,6 @@ def test_a_run_of_an_earlier_release_replays_the_refusal_that_it_has_caught(monk
             return await earlier.result(), await later.result()
 
     assert run_virtual(main()) == (1, 200_000)
-
-
-def test_large_values_begin_once_all_nodes_take_them(monkeypatch):
-    lib = library()
-    replica = SimpleNamespace(log="library-jobs/0", program=Program(version=7))
-    members = [SimpleNamespace(name="node-3", partitions=[replica])]
-
-    async def main():
-        async with virtual_node(lib.app) as node:
-            monkeypatch.setattr(type(node.cluster), "known_members", members)
-            await lib.send.call("job", 131_000)
-            for kind, limit in {"job": 131_072, "child": 65_536, "signal": 65_536}.items():
-                with pytest.raises(Refuse, match=f"over the limit of {limit} until node-3 is upgraded"):
-                    await lib.send.call(kind, limit)
-            run = await lib.measure.start("job", 200_000)
-            assert "until node-3 is upgraded" in (await client.wait_workflow(node, run.id)).stuck
-            members.clear()
-            await client.retry(node, run.id, who="ada")
-            return await run.result()
-
-    assert run_virtual(main()) == 200_000
 
 
 @pytest.mark.parametrize(

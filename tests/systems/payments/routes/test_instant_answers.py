@@ -10,8 +10,6 @@ from msgspec.structs import replace
 
 from ropewalk import open_engine, open_node
 from ropewalk.http.application import Edge
-from ropewalk.systems.payments.codec import Coding
-from ropewalk.systems.payments.instant import messages
 from ropewalk.systems.payments.iso20022 import samples
 from ropewalk.systems.payments.iso20022.model import NO_AGENT, Agent, Envelope, Original, Party, Reason
 from ropewalk.systems.payments.iso20022.money import Amount
@@ -267,19 +265,6 @@ def test_a_repeated_answer_does_not_decide_another_banks_payment_with_that_uetr(
             assert await banks.send(PAY, debtor_agent=Agent(CAPSTAN), instructing=Agent(CAPSTAN)) == "PDNG"
             assert await banks.send(ACCEPT) == "RJCT NARR"
             assert await banks.send(ACCEPT, instructed=Agent(CAPSTAN)) == "ACCC"
-
-    run_virtual(main())
-
-
-def test_an_answer_that_the_leader_does_not_know_gets_the_advice_to_upgrade(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def main() -> None:
-        async with members() as banks:
-            await banks.send(PAY)
-            older = Coding(messages.INSTANT, messages.Take | messages.Decide, name="a command")
-            monkeypatch.setattr(messages, "decode_command", older.decode)
-            response = await banks.http.post("/instant/messages", content=ACCEPT)
-            assert "upgrade all nodes" in response.json()["detail"]
-            assert await banks.waiting() == [0, 1]
 
     run_virtual(main())
 

@@ -5,8 +5,7 @@ import re
 import pytest
 from lxml import etree
 
-from ropewalk.systems.payments.codec import Coding
-from ropewalk.systems.payments.instant import documents, messages
+from ropewalk.systems.payments.instant import documents
 from ropewalk.systems.payments.iso20022 import samples
 from ropewalk.systems.payments.iso20022.reader import Parts, read
 from ropewalk.systems.payments.iso20022.xml_parser import parse
@@ -49,7 +48,7 @@ def test_both_banks_fetch_what_was_sent_and_no_event_or_statement_has_it(shards:
 
 
 @on_shards
-def test_a_retry_is_the_same_request_whether_or_not_the_leader_takes_xml(shards: int, monkeypatch) -> None:
+def test_a_retry_of_a_message_with_xml_is_the_same_request(shards: int) -> None:
     async def main() -> None:
         async with members(shards) as banks:
 
@@ -58,13 +57,8 @@ def test_a_retry_is_the_same_request_whether_or_not_the_leader_takes_xml(shards:
 
             other = WHOLE.replace(samples.UETR.encode(), samples.UETR_TO_NOBODY.encode())
             assert await send(other, "new") == "PDNG"
-            with monkeypatch.context() as patch:
-                older = Coding(messages.INSTANT, messages.Take | messages.AnswerPayment, name="a command")
-                patch.setattr(messages, "decode_command", older.decode)
-                assert [await send(other, "new"), await send(WHOLE, "old")] == ["PDNG", "PDNG"]
-                assert await banks.send(ACCEPT) == "ACCC"
-                refusal = await banks.http.post(MESSAGES, content=BY_CUSTOMER)
-                assert "upgrade all nodes" in refusal.json()["detail"]
+            assert [await send(other, "new"), await send(WHOLE, "old")] == ["PDNG", "PDNG"]
+            assert await banks.send(ACCEPT) == "ACCC"
             assert await send(WHOLE, "old") in ("PDNG", "ACCC")
             assert await send(other, "old") == "422 key_reused"
             assert (await banks.balances())[1] == 51_74
