@@ -250,6 +250,7 @@ def test_a_stored_sample_of_a_schema_is_read_whole():
     assert (types.enums, types.classes["value.y"]) == ({"value.state": {"NEW": "1", "PAID": "2"}}, ["int"])
 
 
+@pytest.mark.usefixtures("table_options")
 def test_an_upgrade_reorders_an_array():
     first, cleaned = version(("x", AB)), version(("x", BA))
 

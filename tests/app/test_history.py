@@ -165,6 +165,7 @@ def invert(row):
 
 
 @pytest.mark.parametrize("last", [50, None], ids=["with rows", "all deleted"])
+@pytest.mark.usefixtures("table_options")
 def test_versions_are_upgraded_once_and_lose_dropped_fields_also_if_the_upgrade_fails(last):
     b, fields = books(), {"id": int | str, "cents": int}
     with b.app.test() as test:
@@ -196,6 +197,7 @@ def test_a_schema_check_says_what_the_history_would_lose(options, change):
         assert change in " ".join(rehearse(copy, books(**options).app.code, partitions=1).changes)
 
 
+@pytest.mark.usefixtures("table_options")
 def test_changes_during_a_migration_keep_migrated_versions(monkeypatch):
     b = books()
     with b.app.test() as test:

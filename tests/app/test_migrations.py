@@ -92,6 +92,7 @@ def test_renamed_and_dropped_fields_need_no_explanation_afterwards(old):
     assert deployed(old, fields).get.call_sync(ROWS - 1).full_name == f"n{ROWS - 1}"
 
 
+@pytest.mark.usefixtures("table_options")
 def test_an_upgrade_runs_once_for_each_row_though_it_stays_in_the_code(old):
     def to_dollars(row):
         return {**row, "cents": row["cents"] // 100}

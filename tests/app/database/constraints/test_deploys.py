@@ -94,6 +94,7 @@ def test_a_schema_check_names_only_the_dangling_rows(partitions, replicated):
 
 
 @layouts
+@pytest.mark.usefixtures("table_options")
 def test_timers_follow_an_upgrade_and_go_with_the_option(partitions, replicated):
     first, upgraded = release(replicated=replicated), release(replicated=replicated, upgrade=postponed)
     with first.app.test(partitions=partitions, now=NOW) as test:
