@@ -17,6 +17,7 @@ KNOWN_SEEDS = {
     "test_an_omission_from_the_guides_code_is_found[version]": 3,
     "test_a_planted_bug_is_found[jobs that are not held]": 11,
     "test_no_wounds": 3,
+    "test_results_that_ran_ahead_of_a_refused_record_and_are_kept": 6,
     "test_what_is_voided_is_not_given_back": 38,
 }
 

@@ -19,7 +19,7 @@ def test_every_promise_holds_under_every_kind_of_fault_and_retry():
         for requests in (each.record.requests for log in simulation.logs.values() for each in counting(log)):
             firsts = {each.command for each in requests if each.id != NO_ID}
             seen.update("same" if each.command in firsts else "later" for each in requests if each.id == NO_ID)
-    assert all(seen[name] for name in ("deposed", "crashes", "unknown", "skipped", "messages", "same", "later")), seen
+    assert all(seen[name] for name in ("deposed", "crashes", "unknown", "skipped", "same", "later")), seen
 
 
 def test_a_seed_repeats_its_run():

@@ -2,8 +2,11 @@
 
 Each run of a command draws a number that no other run has, as `uuid4()` would. It stores that number with the one of
 the entry that it has read. So the journal shows a result that rests on a run which never counted, and a client's
-reply shows which run it was told of. Payments are credited by a timer, often in the other partition, unless they are
-cancelled first. Clients repeat each other's requests, so retries meet in one record and in later ones.
+reply shows which run it was told of. Payments are credited by a timer, unless they are cancelled first. Clients
+repeat each other's requests, so retries meet in one record and in later ones.
+
+A payment stays in its partition, since waits for locks would leave few records to run ahead of others.
+`ropewalk.testing.simulation.app_partitions` checks the commands that span partitions.
 
 Checked by: tests/app/test_simulation.py, tests/testing/canaries/test_apps.py
 """
@@ -18,11 +21,10 @@ from typing import Final
 import msgspec
 
 from ropewalk.app.application import App
-from ropewalk.app.database.messages import CALLS, check_accepted, unstamped, value_in
+from ropewalk.app.database.messages import CALLS, unstamped, value_in
 from ropewalk.app.errors import Refuse
 from ropewalk.core.machine import Machine, Request
 from ropewalk.core.partitioning import PartitionId
-from ropewalk.errors import NotAccepted
 from ropewalk.storage.segment_store import SegmentStore
 from ropewalk.testing.checkers.history import Acknowledged, Broken
 from ropewalk.testing.simulation.multi_partition import Simulation
@@ -124,7 +126,7 @@ class Journal:
         if random.random() < 0.15:
             log, command = self._call("cancel", account=account, cause=cause)
         else:
-            to, amount = random.choice((account, *_ACCOUNTS)), random.randint(1, 9)
+            to, amount = random.choice((account, *self._in_partition_of(account))), random.randint(1, 9)
             after_ms = random.choice((0, 0, 30, 1_000))
             log, command = self._call("pay", account=account, cause=cause, to=to, amount=amount, after_ms=after_ms)
         self._asked.append((log, Request(bytes.fromhex(cause), command)))
@@ -164,7 +166,7 @@ class Journal:
         runs = {0, *(each.run for each in self._entries)}
         firsts: dict[bytes, tuple[bytes, bytes]] = {}
         for each in acknowledged:
-            if each.reply is None or _is_deferred(each.reply):
+            if each.reply is None:
                 continue
             told, stored = (each.request.command, each.reply), by_cause.get(each.request.id.hex())
             if firsts.setdefault(each.request.id, told) != told:
@@ -176,19 +178,14 @@ class Journal:
             if not is_confirmed:
                 raise Broken(f"a reply rests only on records that count [{each}]")
 
+    def _in_partition_of(self, account: str) -> list[str]:
+        log_of = self.places[0].log_of
+        return [each for each in _ACCOUNTS if log_of(each) == log_of(account)]
+
     def _call(self, name: str, **arguments: object) -> tuple[str, bytes]:
         function = self._code.commands.get(name) or self._code.queries[name]
         call = function.call_from(msgspec.json.encode(arguments))
         return self.places[0].log_of(call.partition_key), msgspec.msgpack.encode(unstamped(call))
-
-
-def _is_deferred(reply: bytes) -> bool:
-    """Return True if a call has done nothing, as when the other partition's lock was out of reach."""
-    try:
-        check_accepted(reply)
-    except NotAccepted:
-        return True
-    return False
 
 
 def run_journal(seed: int) -> Passed | Violation:
