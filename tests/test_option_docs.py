@@ -25,13 +25,16 @@ PAGES = {
 }
 """The page that has a heading for each of a function's options, or links to that heading."""
 
+NOT_FOR_NEW_CODE = {App: {"edition"}, App.table: {"renamed", "dropped", "upgrade"}}
+"""Options that have no effect, or only finish a migration. The upgrade steps describe them."""
+
 for_each_function = pytest.mark.parametrize("function", PAGES, ids=lambda function: function.__qualname__)
 
 
 def options_of(function: Callable[..., object]) -> list[str]:
     parameters = inspect.signature(function).parameters.values()
-    # `edition` is accepted, but has no effect.
-    return [each.name for each in parameters if each.kind is each.KEYWORD_ONLY and each.name != "edition"]
+    options = [each.name for each in parameters if each.kind is each.KEYWORD_ONLY]
+    return [each for each in options if each not in NOT_FOR_NEW_CODE.get(function, ())]
 
 
 def sections_of(option: str, page: str) -> list[str]:
