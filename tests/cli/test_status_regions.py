@@ -111,3 +111,11 @@ def test_status_names_the_nodes_of_each_release(monkeypatch):
     new, old = member("a", "", SERVERS) | {"release": "0.10"}, member("b", "") | {"release": "0.9"}
     assert status(monkeypatch, new).endswith("\nRelease: Ropewalk 0.10.\n")
     assert status(monkeypatch, new, old).endswith("\nRelease of a: Ropewalk 0.10.\nRelease of b: Ropewalk 0.9.\n")
+
+
+def test_status_marks_the_node_whose_program_is_older(monkeypatch):
+    nodes = [member(name, "", SERVERS) for name in ("old", "new")]
+    for version, node in enumerate(nodes):
+        node["partitions"][0]["program"] = [5, version]
+    lines = status(monkeypatch, *nodes).splitlines()
+    assert [line.split()[0] for line in lines if "older program" in line] == ["old"]

@@ -8,7 +8,7 @@ describing itself while it leaves that topic unanswered.
 
 Promise:    a node that is slow, dead or restarting is not taken for an old one.
 Not given:  a refusal for a node that doesn't answer during the start. It is found once it answers.
-Checked by: tests/runtime/test_release_gate.py
+Checked by: tests/runtime/test_release_gate.py, tests/storage/nats/test_updating.py
 """
 
 import asyncio

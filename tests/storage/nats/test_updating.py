@@ -1,4 +1,4 @@
-"""Nodes are updated one after the other: one of the first release that ran on a cluster, beside one of today's.
+"""A node of today refuses to run beside one of the first release that ran on a cluster, but takes over its data.
 
 `first-release.tar.xz` has what a node of commit d0ed7cd2 loads when it serves a keyed service. It knows only
 logs on one stream, so the log moves to two when that node has stopped.
@@ -6,12 +6,11 @@ logs on one stream, so the log moves to two when that node has stopped.
 
 import asyncio
 import os
+import subprocess
+import sys
 import tarfile
 from pathlib import Path
 
-from click.testing import CliRunner
-
-from ropewalk.cli.main import main
 from ropewalk.storage.nats.local_servers import LocalServers
 from ropewalk.storage.nats.log import names_of, second_of
 from tests import patient_httpx as httpx
@@ -27,10 +26,9 @@ from ropewalk import Applied, Entry, Service
 from ropewalk.runtime import cluster
 
 # On a busy machine the other node may need longer to say that it is there.
-if hasattr(cluster, "membership"):
-    cluster.membership.GATHER_S = 1.0
-else:
-    cluster._GATHER_S = 1.0
+if hasattr(cluster, "release_gate"):
+    cluster.release_gate.GATHER_S = 2.0
+    cluster.release_gate._WAITS_S = (4.0,)
 
 
 class Add(msgspec.Struct, frozen=True, tag=True):
@@ -56,7 +54,7 @@ def add(url: str, key: str) -> int:
             return int(answer.json()["reply"])
 
 
-def test_a_node_of_an_older_release_leads_until_it_is_updated(three_servers: LocalServers, tmp_path: Path) -> None:
+def test_the_first_release_is_replaced_but_not_joined(three_servers: LocalServers, tmp_path: Path) -> None:
     with tarfile.open(Path(__file__).with_name("first-release.tar.xz")) as release:
         # Python has filters from 3.11.4 on.
         release.extraction_filter = getattr(tarfile, "data_filter", None)
@@ -72,14 +70,20 @@ def test_a_node_of_an_older_release_leads_until_it_is_updated(three_servers: Loc
 
     with running(*words("old"), environment=program(tmp_path / "first"), folder=tmp_path) as old:
         assert add(old.url, "first") == 1
-        with running(*words("new"), environment=program(ROOT), folder=tmp_path) as new:
-            assert [add(each.url, each.url) for each in (new, old)] == [2, 3]
-            order = {"partition": "visited/0", "node": "new"}
-            moved = httpx.post(f"{old.url}/cluster/move", json=order, timeout=60)
-            assert "new has a newer program. old can't read its records. Update it." in moved.json()["detail"]
-            status = CliRunner().invoke(main, ["status", "--url", new.url], env={"COLUMNS": "200"})
-            assert [line.split()[0] for line in status.output.splitlines() if "older program" in line] == ["old"]
-            old.process.terminate()
-            assert old.process.wait() == 0
-            assert [add(new.url, key) for key in ("first", "last")] == [1, 4]
+        command = [sys.executable, "-m", "ropewalk", *words("new"), "--port", "0"]
+        refused = subprocess.run(
+            command,
+            env=os.environ | program(ROOT),
+            cwd=tmp_path,
+            capture_output=True,
+            text=True,
+            timeout=120,
+            check=False,
+        )
+        assert (refused.returncode, "old runs 0.8 or earlier" in refused.stderr) == (1, True), refused.stderr
+        assert add(old.url, "second") == 2
+        old.process.terminate()
+        assert old.process.wait() == 0
+    with running(*words("new"), environment=program(ROOT), folder=tmp_path) as new:
+        assert [add(new.url, key) for key in ("first", "last")] == [1, 3]
     assert asyncio.run(records_in(three_servers, second_of(names_of("visited", 0)).stream)) > 1, "the log has moved"
