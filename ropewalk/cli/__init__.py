@@ -51,10 +51,14 @@ if TYPE_CHECKING:
         READ_ERRORS,
         content_of,
         describe_read_error,
+        encoding_option,
         read_chunks,
         read_error,
+        read_text,
+        rereadable,
         source_of,
         unpacked,
+        zone_named,
     )
     from ropewalk.cli_toolkit.options import Seconds, actor_options, as_cents, as_units, signed, stacked
     from ropewalk.cli_toolkit.registry import INSTALLED
@@ -111,6 +115,7 @@ __all__ = [
     "demo_folder",
     "describe_read_error",
     "dollars",
+    "encoding_option",
     "error_console",
     "foreign_response_error",
     "joining",
@@ -133,7 +138,9 @@ __all__ = [
     "progress",
     "read_chunks",
     "read_error",
+    "read_text",
     "reporting",
+    "rereadable",
     "run_edge",
     "run_in_foreground",
     "run_services",
@@ -151,4 +158,5 @@ __all__ = [
     "stop_signal",
     "unpacked",
     "with_client",
+    "zone_named",
 ]

@@ -11,12 +11,19 @@ import shutil
 import sys
 import zlib
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from datetime import UTC, tzinfo
 from functools import lru_cache
 from pathlib import Path
 from tempfile import NamedTemporaryFile
-from typing import IO, Final
+from typing import IO, Any, Final, TypeVar
+from zoneinfo import ZoneInfo
 
 import click
+
+from ropewalk.text.decoding import UnreadableText, decode, decode_blocks
+
+F = TypeVar("F", bound=Callable[..., Any])
 
 _GZIP_MAGIC: Final = b"\x1f\x8b"
 _PIECE_BYTES: Final = 262_144
@@ -62,6 +69,47 @@ def read_chunks(file: Path, show: Callable[[int], None] = lambda _: None) -> Ite
         while piece := content.read(_PIECE_BYTES):
             yield piece
             show(stream.tell())
+
+
+def read_text(file: Path, encoding: str | None, show: Callable[[int], None] = lambda _: None) -> Iterator[str]:
+    """Yield a file's text in pieces, like `read_chunks`. Raises ClickException if it can't be read or decoded."""
+    try:
+        yield from decode_blocks(read_chunks(file, show), encoding, option="--encoding ")
+    except (*READ_ERRORS, UnreadableText) as error:
+        raise read_error(file, error) from error
+
+
+def encoding_option(subject: str = "The file's encoding") -> Callable[[F], F]:
+    """Return the option `--encoding`."""
+
+    def checked(_: click.Context, __: click.Parameter, name: str | None) -> str | None:
+        try:
+            decode(b"", name)
+        except UnreadableText as error:
+            raise click.BadParameter(str(error)) from None
+        return name
+
+    return click.option("--encoding", callback=checked, help=f"{subject}, such as cp1252.  [default: UTF-8]")
+
+
+def zone_named(_: click.Context, __: click.Parameter, name: str | None) -> tzinfo | None:
+    """Parse the option that gives the zone of a file's local times."""
+    try:
+        return None if name is None or name == "none" else UTC if name.upper() == "UTC" else ZoneInfo(name)
+    except (LookupError, ValueError, OSError):
+        raise click.BadParameter(f"{name!r} is unknown. Use a name such as UTC or Europe/Berlin.") from None
+
+
+@contextmanager
+def rereadable(file: Path) -> Iterator[Path]:
+    """Yield a path that can be read repeatedly: that of a temporary copy, if the file is a pipe."""
+    if str(file) == "-" or file.is_file():
+        yield file
+        return
+    with file.open("rb") as pipe, NamedTemporaryFile() as copy:
+        shutil.copyfileobj(pipe, copy)
+        copy.flush()
+        yield Path(copy.name)
 
 
 def describe_read_error(error: Exception) -> str:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from ropewalk.exports import lazy_exports
 
 if TYPE_CHECKING:
-    from ropewalk.core import refusals, spreadsheet_cells
+    from ropewalk.core import refusals
     from ropewalk.core.attention import STALLED_S, Finding, ReportingMachine
     from ropewalk.core.chain import Head, Link, Position, follow
     from ropewalk.core.codec import Checksum, checksum, decode_value, encode_message, encode_value, read_back
@@ -59,7 +59,6 @@ if TYPE_CHECKING:
     )
     from ropewalk.core.partitioning import PartitionId, log_name, partition_of
     from ropewalk.core.refusals import Refused
-    from ropewalk.core.text_files import encoding_of, repaired_line, to_utf_8
     from ropewalk.core.timestamps import EPOCH, utc
     from ropewalk.core.vector_clock import VectorClock
 else:
@@ -124,7 +123,6 @@ __all__ = [
     "decode_value",
     "encode_message",
     "encode_value",
-    "encoding_of",
     "follow",
     "items_with_prefix",
     "joined_by",
@@ -138,8 +136,5 @@ __all__ = [
     "pinned",
     "read_back",
     "refusals",
-    "repaired_line",
-    "spreadsheet_cells",
-    "to_utf_8",
     "utc",
 ]

@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from ropewalk.http.request_coalescing import CoalescingRule
     from ropewalk.http.requests import (
         body_of,
+        charset_of,
         check_size,
         deadline_s_of,
         has_media_type,
@@ -116,6 +117,7 @@ __all__ = [
     "body_of",
     "call",
     "call_companion",
+    "charset_of",
     "check_limit",
     "check_page",
     "check_size",

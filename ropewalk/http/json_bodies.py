@@ -3,7 +3,7 @@
 By default msgspec drops an unknown field, and uses the default of the intended one. That suits log records, which an
 older or newer program may have written, but not a caller's request.
 
-A body is UTF-8, as JSON requires. A byte-order mark, trailing padding and UTF-16 are accepted too.
+A body is UTF-8, as JSON requires. Trailing padding, and UTF-8 or UTF-16 with a byte-order mark, are accepted too.
 
 A struct of an extensible format opts out with `allows_other_fields: ClassVar[bool] = True`.
 
@@ -19,8 +19,8 @@ from typing import TypeVar, Union, cast, get_args, get_origin
 
 import msgspec
 
-from ropewalk.core.text_files import to_utf_8
 from ropewalk.http.problems import Problem, bad_request
+from ropewalk.text.decoding import UnreadableText, decode
 
 T = TypeVar("T")
 
@@ -66,7 +66,7 @@ def _decoded(decoder: "msgspec.json.Decoder[T]", body: bytes) -> T:
         raise Problem(HTTPStatus.UNPROCESSABLE_ENTITY, "invalid_body", f"Invalid body: {error}") from error
     except (ValueError, RecursionError) as error:
         # Besides its own errors: text that is not UTF-8, and what is nested too deep.
-        raise bad_request(f"The body is not JSON: {_fault_of(to_utf_8(body)) or error}") from error
+        raise bad_request(f"The body is not JSON: {_fault_of(body) or error}") from error
 
 
 def _decoded_as_saved(decoder: "msgspec.json.Decoder[T]", body: bytes) -> T:
@@ -76,10 +76,7 @@ def _decoded_as_saved(decoder: "msgspec.json.Decoder[T]", body: bytes) -> T:
         raise
     except ValueError:
         # Most bodies are plain, so only one that can't be read is looked at again.
-        plain = to_utf_8(body)
-        if plain == body:
-            raise
-        return decoder.decode(plain)
+        return decoder.decode(decode(body))
 
 
 def _fault_of(body: bytes) -> str:
@@ -87,11 +84,9 @@ def _fault_of(body: bytes) -> str:
     if not body.strip():
         return "it is empty"
     try:
-        json.loads(body.decode())
-    except UnicodeDecodeError as error:
-        line = body.count(b"\n", 0, error.start) + 1
-        shown = f"the byte 0x{body[error.start]:02x} on line {line} is not UTF-8"
-        return f"{shown}: save the text in UTF-8"
+        json.loads(decode(body))
+    except UnreadableText as error:
+        return str(error)
     except json.JSONDecodeError as error:
         found = repr(error.doc[error.pos]) if error.pos < len(error.doc) else "the end"
         return f"{error.msg} on line {error.lineno}, column {error.colno}, and found {found}"

@@ -77,6 +77,12 @@ def header(request: Request, name: bytes) -> str | None:
     return None
 
 
+def charset_of(request: Request) -> str | None:
+    """Return the encoding that a request's Content-Type names."""
+    found = re.search(r'(?i);\s*charset="?([^";\s]+)', header(request, b"content-type") or "")
+    return found[1] if found else None
+
+
 def is_closing(request: Request) -> bool:
     """Return True if the application is shutting down. Only for an operation that `waits`."""
     return bool(request.scope[CLOSING]())

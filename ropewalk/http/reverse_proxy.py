@@ -30,7 +30,6 @@ from starlette.types import Receive, Scope, Send
 
 from ropewalk.core.callers import Caller
 from ropewalk.core.limits import COMMAND_BYTES_MAX, DEADLINE_MAX_S
-from ropewalk.core.text_files import to_utf_8
 from ropewalk.errors import NotAccepted, OutcomeUnknown, RopewalkError
 from ropewalk.http.budgets import EXEMPT_PATHS, admit
 from ropewalk.http.clients.transport import check_url
@@ -53,6 +52,7 @@ from ropewalk.net.security.access_folder import AccessFolder
 from ropewalk.net.urls import without_password
 from ropewalk.runtime.operations import DEADLINE, IDEMPOTENCY_KEY
 from ropewalk.runtime.resilience_metrics import RESILIENCE
+from ropewalk.text.decoding import decode
 
 LOG = logging.getLogger("ropewalk")
 
@@ -376,7 +376,7 @@ def _wait_s(request: Request, body: bytes) -> float:
         if b"wait_s=" in request.scope["query_string"]:
             given = request.query_params.get("wait_s")
         elif len(body) <= COMMAND_BYTES_MAX and b'"wait_s"' in body:
-            given = msgspec.json.decode(to_utf_8(body), type=_Waiting).wait_s
+            given = msgspec.json.decode(decode(body), type=_Waiting).wait_s
         return min(DEADLINE_MAX_S, max(0.0, float(given or 0)))
     except (ValueError, RecursionError):
         # The node will say what is wrong with it.

@@ -91,6 +91,7 @@ def test_a_schema_check_says_what_a_deploy_would_do(url, code, exit_code, messag
 
 
 @pytest.mark.parametrize("partitions", [1, 4])
+@pytest.mark.usefixtures("table_options")
 def test_a_schema_check_counts_the_values_that_an_upgrade_overwrites(partitions):
     def truncate(row):
         return row | {"balance": row["balance"].partition(".")[0]}

@@ -40,6 +40,8 @@ def cell(column, text, **notation):
         ("born", "31.1.2026", "2026-01-31"),
         ("born", "2026-01-31 00:00:00", "2026-01-31"),
         ("seen", "2026/01/31 1:05 PM +0100", "2026-01-31T13:05:00+01:00"),
+        ("born", "3 Dec 2026", "2026-12-03"),
+        ("seen", "Dec 3, 2026 3:15 PM", "2026-12-03T15:15:00"),
         ("is_active", "FALSCH", False),
         ("plan", "Pro", "pro"),
         ("tags", '"[""a"", ""b""]"', ["a", "b"]),
@@ -59,7 +61,7 @@ def test_an_ambiguous_cell_is_refused_until_an_option_explains_it():
 
 
 def test_rows_have_their_first_line_below_titles_and_blank_rows():
-    text = 'Customers\n\nID,Full name,Note\n\'007,"Ada\nL",x\n,,\nben,"B"x,\ncy,C,,extra\n'
+    text = 'Customers\n\nID,Full name,Note\n007,"Ada\nL",x\n,,\nben,"B"x,\ncy,C,,extra\n'
     found = rows(text, renamed={"full name": "name"}, ignored=["note"])
     assert [(row.line, row.arguments) for row in found] == [(4, b'{"id":"007","name":"Ada\\nL"}'), (7, b""), (8, b"")]
 
@@ -95,6 +97,8 @@ def test_a_format_is_decided_for_a_whole_column():
     assert column("balance", "1.200", '"1.234,50"') == ["1200", "1234.50"]
     assert column("balance", "1.200", '"1,200"', "0.5") == ["1.200", "1200", "0.5"]
     assert column("balance", "1.200", '"0,5"', "0.5") == ["refused", "0.5", "0.5"]
+    assert column("visits", '"1,200"') == ["refused"]
+    assert b'"visits":1200' in rows('id,name,balance,visits\na,b,0.5,"1,200"\n')[0].arguments
     assert column("born", "01/02/2026", "31/01/2026") == ["2026-02-01", "2026-01-31"]
     assert column("born", "01.02.2026", "01.31.2026") == ["2026-01-02", "2026-01-31"]
     assert column("born", "01.02.2026", "01.31.2026", "31.01.2026") == ["refused"] * 3
@@ -116,11 +120,26 @@ def test_a_row_that_is_cut_off_is_refused():
     assert not any(row.problem for row in rows("id,name,visits\na,Ada\nb,Ben"))
 
 
-def test_short_rows_are_named():
-    warnings = []
-    rows("id,name,visits\na,Ada,1\n" + "b,Ben\n" * 11 + "c,Cy,\n", warn=warnings.append)
-    assert warnings[0].startswith("Line 3 has 2 of 3 cells.")
-    assert warnings[10:] == ["In all, 11 rows have too few cells."]
+def test_a_row_with_another_number_of_cells_is_refused():
+    found = rows("id,name,visits\na,Ada,1\nb,2\nc,Cy, Jr,\nd,Di,\n")
+    assert [row.line for row in found if row.problem] == [3, 4]
+
+
+@pytest.mark.parametrize(
+    ("file_name", "columns", "dialect", "name"),
+    [
+        ("new.csv", ["id", "name", "age"], None, "'-5"),
+        ("new.csv", ["id", "name"], None, None),
+        ("new.csv", ["id", "name"], "spreadsheet", "-5"),
+        ("new.csv", ["id", "name"], "postgresql", "'-5"),
+        ("Customer (1).csv", ["id", "name"], None, "-5"),
+    ],
+)
+def test_only_a_file_that_comes_from_an_export_loses_an_apostrophe(file_name, columns, dialect, name):
+    options = {"notation": Notation(dialect=dialect), "tables": {"Customer": columns}, "file_name": file_name}
+    reader = RowReader(_described(APP.code)["commands"]["register"], {}, renamed={}, ignored=(), **options)
+    found = reader.rows(["id,name\n", "a,'-5\n", "b,'-5' is low\n"])
+    assert [None if row.problem else json.loads(row.arguments)["name"] for row in found] == [name, "'-5' is low"]
 
 
 def test_a_markdown_fence_is_not_a_row():
@@ -192,11 +211,7 @@ def test_a_second_run_applies_only_the_rows_that_the_first_did_not(tmp_path):
         assert imported("pay", "other.csv", "id,amount\nben,5\n") == ([], [1, 0, 0])
 
 
-@pytest.mark.parametrize(
-    ("text", "warns"), [("12 inch,5\nb,cup,6\nc,disc 12", True), ("Ada\n1, Elm St\nYork", False)]
-)
-def test_stray_quotes_that_merge_rows_get_a_warning(text, warns):
-    schema, warnings = _described(APP.code)["commands"]["register"], []
-    reader = RowReader(schema, {}, renamed={}, ignored=(), notation=Notation(), warn=warnings.append)
-    [row] = reader.rows(f'id,name,balance\na,"{text}",7\n'.splitlines(keepends=True))
-    assert (row.problem, "lines 2 to 4 as one row" in str(warnings)) == ("", warns)
+def test_lines_in_quotes_that_look_like_rows_need_a_dialect():
+    text = 'id,name,balance\na,"12 inch,5\nb,cup,6\nc,disc 12",7\n'
+    assert ["lines up to 4" in row.problem for row in rows(text)] == [True]
+    assert [row.problem for row in rows(text, dialect="spreadsheet")] == [""]

@@ -1,11 +1,15 @@
-"""An import resumes its own run, asks about any other file with its name, and loads rows that refer to each other."""
+"""An import resumes its own run, asks about a file that repeats another, and loads rows that refer to each other."""
 
-from types import SimpleNamespace
+from tempfile import TemporaryFile
 
+import msgspec
 import pytest
 
 from ropewalk.app.data_tools.cli import import_command
-from ropewalk.app.data_tools.imports.runs import ImportRun, Intent
+from ropewalk.app.data_tools.imports.row_files import Row
+from ropewalk.app.data_tools.imports.runs import Intent, run_after
+from ropewalk.app.data_tools.imports.spool import RowSpool
+from ropewalk.app.state_machine.execution.import_messages import EarlierRun, ImportRecord, ImportReply
 from ropewalk.errors import Rejected
 from tests import patient_httpx as httpx
 from tests.app.state_machine.repairs.store import DUE, Invoice
@@ -18,33 +22,42 @@ def sent_by(story):
     """Return the rows that each file's run applies, or ? if it asks.
 
     A letter is a row, which is refused if it is a capital. A run is interrupted at !. A day passes at /.
-    The runs before ^ were those of a release without records.
+    A file has another name if that precedes a colon. The runs before ^ were those of release 0.9.0.
     """
-    remembered, record, age_s, results = set(), None, 0, []
-    for word in story.split():
+    remembered, records, day, results = set(), {}, 0, []
+    for number, word in enumerate(story.split()):
         if word == "^":
-            record = None
+            records = {"": (msgspec.structs.replace(records[""][0], scope="", sample=[]), day)}
             continue
         if word == "/":
             remembered.clear()
-            age_s = 86_400
+            day += 1
             continue
+        name, _, word = word.rpartition(":")
         file, _, flag = word.partition("--")
-        run, sent = ImportRun([*file.replace("!", "")], remembered.intersection), ""
-        try:
-            run.follow(record, age_s, FLAGS[flag])
-        except Rejected:
-            results.append("?")
-            continue
+        scope = f"{name}.csv".encode()
+        with TemporaryFile() as copy:
+            rows = RowSpool(copy, (Row(1, identity=each.encode()) for each in file.replace("!", "")), scope)
+            aliases = [(bool(place), each) for place, each in enumerate(rows.aliases)]
+            known = {each: (record, (day - saved) * 86_400) for each, (record, saved) in records.items()}
+            others = [EarlierRun(place, *known[each]) for place, each in enumerate(aliases) if each in known]
+            last = ImportReply(*known.get(name, ()), others=others)
+            try:
+                run = run_after(last, rows.keys_within, scope, remembered.intersection, FLAGS[flag])
+            except Rejected:
+                results.append("?")
+                continue
+        sent = ""
         for place, row in enumerate(file.partition("!")[0]):
             if row.isupper():
                 run.note_refused(place)
-            elif place not in run.done:
+            elif not run.is_done[place]:
                 run.note_imported(key := run.key_at(place), is_repeat=key in remembered)
                 sent += row * (key not in remembered)
                 remembered.add(key)
-        if "!" not in file or not run.needs_last_record:
-            record, age_s = run.record(has_ended="!" not in file), 0
+        if not all(run.is_done) and ("!" not in file or not run.needs_last_record):
+            record = msgspec.structs.replace(run.record(has_ended="!" not in file), time_ns=number)
+            records |= dict.fromkeys([name, *aliases], (record, day))
         results.append(sent or "-")
     return " ".join(results)
 
@@ -55,8 +68,7 @@ def sent_by(story):
         ("ab ab abc xy", "ab - c xy"),
         ("aBcD abc abc", "ac b -"),
         ("ab ^ ab ^ abc ^ xy", "ab - c xy"),
-        ("ab ^ xb xb--again", "ab ? xb"),
-        ("ab ^ xb--name ^ yb--resume", "ab x y"),
+        ("ab ^ / ab xb ab--resume", "ab ? ? -"),
         ("aBc ca", "ac -"),
         ("aB!cd abcd", "a bcd"),
         ("a b a a--again a", "a b ? a -"),
@@ -65,7 +77,18 @@ def sent_by(story):
         ("ab--name xb--name", "ab x"),
         ("aBc xBc", "ac ?"),
         ("ab a!b--again ab--again ab--again", "ab a b ab"),
-        ("ab / ab", "ab ab"),
+        ("ab / ab ab--name ab--resume ab--again", "ab ? ? - ab"),
+        ("ab / abc xy", "ab ? xy"),
+        ("abc / xbc xbc--resume xbc", "abc ? x -"),
+        ("ab / xy / ab ab--resume", "ab xy ? -"),
+        ("ab 1:ab 1:ba 1:ab--name 1:ab--resume 1:ab--again", "ab ? ? ? - ab"),
+        ("ab / 1:ab 1:ba--resume", "ab ? -"),
+        ("ab 1:abc 1:abc--resume 1:abcd", "ab ? c d"),
+        ("Abc / 1:abc 1:abc--resume", "bc ? a"),
+        ("a!bc 1:abc 1:abc--resume", "a ? bc"),
+        ("abc 1:axc 2:xb", "abc axc xb"),
+        ("abc 1:ab abcd", "abc ab d"),
+        ("AB 1:AB 2:ab", "- - ab"),
         ("ab / abc--resume", "ab c"),
         ("aBc / abc abc", "ac b -"),
         ("aBcD / abc!d abcd", "ac b d"),
@@ -75,6 +98,19 @@ def sent_by(story):
 )
 def test_a_file_continues_a_run_or_is_new_or_needs_a_flag(story, sent):
     assert sent_by(story) == sent
+
+
+def test_a_large_edited_file_is_recognized_after_a_day():
+    rows = "".join(map(chr, range(0x4E00, 0x4E00 + 1_000)))
+    edited = rows[:500] + rows[510:]
+    assert sent_by(f"{rows} / {edited} {edited}--resume 1:{edited}").split() == [rows, "?", "?", "?"]
+
+
+def test_a_stored_record_is_read():
+    of_0_9_0 = b"\x83\xa4salt\xa2.1\xa4rows\x02\xa9has_ended\xc3"
+    assert msgspec.msgpack.decode(of_0_9_0, type=ImportRecord) == ImportRecord(".1", 2, has_ended=True)
+    with_sample = b"\x82\xa5scope\xa2ab\xa6sample\x91\x07"
+    assert msgspec.msgpack.decode(with_sample, type=ImportRecord) == ImportRecord(scope="ab", sample=[7])
 
 
 def test_a_table_that_refers_to_itself_loads_its_export_and_what_sql_prints(served, tmp_path):  # noqa: F811
@@ -89,7 +125,7 @@ def test_a_table_that_refers_to_itself_loads_its_export_and_what_sql_prints(serv
     load(tmp_path / "out/Invoice.csv")
     assert "Skipped 150" in cli("import", "load", tmp_path / "out/Invoice.csv")
     (file := tmp_path / "rows").write_text(cli("sql", "--json", "select * from Invoice"))
-    load(file)
+    load(file, "--again")
     file.write_text(cli("sql", "--csv", "--raw", "select * from Invoice"))
     load(file, "--dialect", "postgresql", "--again")
     file.write_text("id,parent,payer\n200,201,\n201,200,7\n")
@@ -122,21 +158,13 @@ def test_the_counts_are_true_after_an_interruption_and_a_lost_response(served, t
     assert "Imported 0 rows. Skipped 1 " in served.cli("import", "load", file)
 
 
-def test_only_a_repeat_of_an_old_import_at_a_terminal_waits_for_ctrl_c(served, tmp_path, monkeypatch):  # noqa: F811
-    def press_ctrl_c(_):
-        raise KeyboardInterrupt
-
-    stderr = SimpleNamespace(isatty=lambda: True)
-    monkeypatch.setattr(import_command, "sys", SimpleNamespace(stderr=stderr))
-    monkeypatch.setattr(import_command, "time", SimpleNamespace(sleep=press_ctrl_c, monotonic=float))
+def test_a_file_takes_effect_once_under_any_name_and_on_any_day(served, tmp_path, monkeypatch):  # noqa: F811
+    for name in "weekly.csv", "weekly (1).csv":
+        (file := tmp_path / name).write_text("count\n2\n")
+    assert "Imported 1 row." in served.cli("import", "register", file)
+    assert "--again" in served.cli("import", "register", tmp_path / "weekly.csv", code=1)
     # As after a day, the app remembers no row.
     monkeypatch.setattr(import_command._Import, "_find", lambda *_: set())
-    (file := tmp_path / "weekly.csv").write_text("count\n2\n")
-    assert "Imported 1 row." in served.cli("import", "register", file)
-    interrupted = served.cli("import", "register", file, code=130)
-    assert "Press Ctrl-C" in interrupted
-    assert "Stopped before any row was sent." in interrupted
-    assert "Skipped 1 " in served.cli("import", "register", file, "--resume")
+    assert "--again" in served.cli("import", "register", file, code=1)
+    assert "Skipped 1 " in served.cli("import", "register", tmp_path / "weekly.csv", "--resume")
     assert "Imported 1 row." in served.cli("import", "register", file, "--again")
-    stderr.isatty = lambda: False
-    served.cli("import", "register", file, code=0)

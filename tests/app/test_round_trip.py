@@ -29,7 +29,7 @@ def file_of(request, url, tmp_path_factory):
 
 
 def imported(url, command, file, *options):
-    output = run("import", command, file, "--url", url, "--name", file, *options).output
+    output = run("import", command, file, "--url", url, "--again", *options).output
     return httpx.post(f"{url}/commands/take_all", json={}).json()["reply"], output
 
 
@@ -55,15 +55,6 @@ def test_export_then_import_loses_nothing(url, file_of, verb, kind):
 def test_an_exported_row_that_would_change_is_refused(url, file_of, tmp_path, command, kind, options):
     rows, output = imported(url, command, shutil.copy(file_of(kind), tmp_path / "renamed"), *options)
     assert (rows, "Stored[" in output) == ([], True), output
-
-
-def test_validators_run_once_on_a_file_that_is_not_an_export(url, tmp_path):
-    for name in "new.csv", "Comment.csv":
-        (tmp_path / name).write_text("id,text,quotes\n1,<,[]\n")
-    once = [repr(Comment(id=1, text="<"))]
-    assert imported(url, "put_Comment", tmp_path / "new.csv")[0] == once
-    assert imported(url, "put_Comment", tmp_path / "Comment.csv")[0] == []
-    assert imported(url, "put_Comment", tmp_path / "Comment.csv", "--revalidate")[0] == once
 
 
 @pytest.mark.parametrize(
@@ -98,39 +89,27 @@ def test_a_file_that_postgresql_wrote_is_imported(url):
     assert (rows, "PostgreSQL" in output) == (list(map(repr, right)), True), output
 
 
-@pytest.mark.parametrize(
-    ("command", "options", "warns"),
-    [
-        ("put_Comment", (), True),
-        ("comment", (), True),
-        ("comment", ["--revalidate"], False),
-        ("restore_Comment", (), False),
-    ],
-)
-def test_a_file_that_may_be_a_renamed_export_gets_a_warning(url, tmp_path, command, options, warns):
-    (tmp_path / "saved.csv").write_text("id,text,quotes\n1,&lt;,[]\n")
-    assert ("a second time" in imported(url, command, tmp_path / "saved.csv", *options)[1]) == warns
+@pytest.mark.parametrize("command", ["put_Comment", "comment"])
+def test_a_file_that_may_be_a_renamed_export_is_validated_only_on_request(url, tmp_path, command):
+    (file := tmp_path / "saved.csv").write_text("id,text,quotes\n1,<,[]\n")
+    rows, output = imported(url, command, file)
+    assert (rows, "validated_twice" in output, "--revalidate" in output) == ([], True, True)
+    assert imported(url, command, file, "--revalidate")[0] == [repr(Comment(id=1, text="<"))]
 
 
-@pytest.mark.parametrize("line", ["2,,a,", "2,a ,a,", "2,'007,a,", "2,a,1,", "2,a,,"])
+@pytest.mark.parametrize("line", ["2,,a,", "2,a ,a,", "2,a,1,", "2,a,,"])
 def test_a_line_that_postgresql_would_mean_differently_is_named(url, tmp_path, line):
     (file := tmp_path / "copy.csv").write_text(f"id,note,extra,amount\n1,a,a,\n{line}\n")
     assert ("line 3 has other values" in imported(url, "put_Copied", file)[1]) == (line != "2,a,,")
     assert "other values" not in imported(url, "put_Copied", file, "--dialect", "spreadsheet")[1]
 
 
-@pytest.mark.parametrize("name", ["Comment (1)", "Copy of Comment", "Comment - Copy (2)", "Comment copy 2"])
-def test_a_saved_copy_of_an_export_is_not_validated_twice(url, tmp_path, name):
-    (file := tmp_path / f"{name}.csv").write_text("id,text,quotes\n1,&lt;,[]\n")
-    assert "validated_twice" in imported(url, "put_Comment", file)[1]
-
-
-def test_a_guessed_encoding_is_reported_and_an_implausible_one_refused(url, tmp_path):
+def test_a_file_that_is_not_utf_8_needs_its_encoding(url, tmp_path):
     def read(text, encoding, *options):
         (tmp_path / "towns.csv").write_text(f"id,text\n1,{text}\n", encoding)
         rows, output = imported(url, "comment", tmp_path / "towns.csv", *options)
         return [text in row for row in rows], "--encoding" in output
 
-    assert read("Köln", "cp1252") == ([True], True)
+    assert read("Köln", "cp1252") == ([], True)
     assert read("Пермь", "cp1251") == ([], True)
     assert read("Пермь", "cp1251", "--encoding", "cp1251") == ([True], False)

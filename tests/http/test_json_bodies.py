@@ -82,8 +82,6 @@ TEXT = '[{"cents": 1, "note": "José"}]'
     [
         TEXT.encode("utf-8-sig"),
         TEXT.encode("utf-16"),
-        TEXT.encode("utf-16-le"),
-        TEXT.encode("utf-16-be"),
         b"\xfe\xff" + TEXT.encode("utf-16-be"),
         TEXT.encode() + b"\r\n\x1a",
         TEXT.encode() + b"\x00",
@@ -97,11 +95,12 @@ def test_a_body_is_read_however_it_was_saved(body: bytes) -> None:
     ("body", "cause"),
     [
         (b"", "it is empty"),
-        (TEXT.encode("cp1252"), "the byte 0xe9 on line 1 is not UTF-8"),
+        (TEXT.encode("cp1252"), "The byte 0xe9 on line 1 is not UTF-8"),
         (TEXT.replace('"', "\u201d").encode(), "line 1, column 3, and found '\u201d'"),
         (b"cents,note\n1,a\n", "line 1, column 1, and found 'c'"),
         (b'[{"cents": 1}\n', "line 1, column 14, and found the end"),
-        (TEXT.encode("utf-16")[:-1], "0xff on line 1 is not UTF-8"),
+        (TEXT.encode("utf-16")[:-1], "on line 1 is not UTF-16"),
+        (TEXT.encode("utf-16-le"), "is not UTF-8"),
     ],
 )
 def test_a_body_that_is_not_json_names_the_cause(body: bytes, cause: str) -> None:

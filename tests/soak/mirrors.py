@@ -81,7 +81,7 @@ class Mirror:
         with TemporaryDirectory() as folder:
             words = ["export", "--format", "jsonl", "--output", f"{folder}/out", *self.options]
             is_exported = CliRunner(env=self.environment).invoke(main, words).exit_code == 0
-            return is_exported and all(map(self._equals, Path(folder, "out").iterdir()))
+            return is_exported and all(map(self._equals, Path(folder, "out").glob("*.jsonl")))
 
     def _equals(self, file):
         rows = self.target(f"SELECT * FROM {file.stem}")

@@ -75,7 +75,7 @@ CONSOLE_REPAIR_ROWS_MAX: Final = 10_000
 """Rows of a deletion or an undo in the console, which runs within one request. `ropewalk repair` has no limit."""
 
 IMPORT_RECORD_DAYS: Final = 30
-"""How long an app keeps the record of an import's last run, with checksums of its file and its refused lines."""
+"""How long an app recognizes an edited version of an imported file. It always recognizes an equal one."""
 
 STEP_THREADS_MAX: Final = 16
 """Threads in which a worker runs the steps of one plain `def`. Each may hold a database connection."""

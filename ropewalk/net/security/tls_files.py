@@ -14,12 +14,12 @@ from pathlib import Path
 from typing import Final
 from weakref import WeakSet
 
-from ropewalk.core.text_files import to_utf_8
 from ropewalk.errors import Rejected
 from ropewalk.net.security.access_files import AccessFiles
 from ropewalk.net.security.certificates import is_issued_by
 from ropewalk.net.security.expiry import Expiry, certificates_in, why_not_current
 from ropewalk.net.security.reloading_context import ReloadingContext, load_identity
+from ropewalk.text.decoding import UnreadableText, decode
 
 LOG = logging.getLogger("ropewalk")
 
@@ -88,7 +88,7 @@ class TlsFiles:
         return {name: self._read(name).decode("ascii", "ignore") for name in names}
 
     def _read(self, name: str) -> bytes:
-        return _as_utf_8(self._files.read(name))
+        return _as_ascii(self._files.read(name))
 
     def _load_identity(self) -> None:
         names = _SECRET_FILES if self._files.has(_SECRET_FILES[0]) else (TLS_FILE,)
@@ -153,12 +153,13 @@ class TlsFiles:
 
 
 def read_pem(file: Path) -> bytes:
-    """Return a PEM file's text as UTF-8. Raises Rejected if it can't be read."""
-    return _as_utf_8(AccessFiles(file.parent).read(file.name))
+    """Return a PEM file's text as ASCII. Raises Rejected if it can't be read."""
+    return _as_ascii(AccessFiles(file.parent).read(file.name))
 
 
-def _as_utf_8(content: bytes) -> bytes:
-    # Comments between the blocks may be in any encoding.
-    with suppress(Rejected, UnicodeError):
-        return to_utf_8(content)
-    return content
+def _as_ascii(content: bytes) -> bytes:
+    try:
+        # Comments between the blocks may be in any encoding, and this one has a character for every byte.
+        return decode(content, "cp437").encode("ascii", "ignore")
+    except UnreadableText as error:
+        raise Rejected(f"A PEM file can't be read. {error}") from error

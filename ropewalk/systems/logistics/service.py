@@ -15,7 +15,7 @@ from ropewalk.http import check_url, with_feed
 from ropewalk.storage import EventsKept
 from ropewalk.systems.logistics.arrivals.service import ARRIVALS, arrivals_with
 from ropewalk.systems.logistics.devices.mqtt import reports_of
-from ropewalk.systems.logistics.devices.routes import DEVICE_OPERATIONS
+from ropewalk.systems.logistics.devices.routes import device_operations
 from ropewalk.systems.logistics.map.tiles import Tiles
 from ropewalk.systems.logistics.notices.service import NOTICES, notices_with
 from ropewalk.systems.logistics.panel import show
@@ -43,6 +43,7 @@ def logistics_with(
     stages: Collection[str] = (),
     elsewhere: Mapping[str, str] = NOBODY,
     mqtt: str = "",
+    encoding: str | None = None,
     events_kept: EventsKept = EVENTS_KEPT,
     accept_missed: bool = False,
     thresholds: Thresholds = THRESHOLDS,
@@ -63,6 +64,8 @@ def logistics_with(
     Fixes expire after `keep_tracks_days`, visits `keep_visits_days` after their end, and shipments
     `keep_shipments_days` after their last change; by default never.
 
+    `encoding` is that of trackers' queries and forms.
+
     Raises Rejected if a name or URL is invalid, or if a stage subscribes to one that runs nowhere.
     """
     for days in (keep_tracks_days, keep_visits_days, keep_shipments_days):
@@ -73,7 +76,7 @@ def logistics_with(
         for stage in (
             tracks_with(
                 partitions,
-                DEVICE_OPERATIONS,
+                device_operations(encoding),
                 runs=reports_of(mqtt) if mqtt else None,
                 thresholds=thresholds,
                 tiles=tiles,

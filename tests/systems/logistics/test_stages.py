@@ -14,7 +14,7 @@ from ropewalk.events.messages import ReceivedEvent
 from ropewalk.host.ports import claim_ports
 from ropewalk.http.server import serving
 from ropewalk.storage.event_history import EventsKept
-from ropewalk.systems.logistics.devices.routes import DEVICE_OPERATIONS
+from ropewalk.systems.logistics.devices.routes import device_operations
 from ropewalk.systems.logistics.service import logistics_with
 from ropewalk.systems.logistics.stages import Stage, joined
 from ropewalk.systems.logistics.tracks.messages import fixes_in
@@ -32,7 +32,7 @@ def test_a_stage_hears_the_fixes_of_tracks_and_its_events_are_below_its_name() -
     echo = Service.keyed("echo", commands=ReceivedEvent, messages=ReceivedEvent, value=int, apply=_echo)
 
     async def main() -> None:
-        async with client_of(joined([tracks_with(1, DEVICE_OPERATIONS), Stage(echo, hears=("tracks",))])) as (
+        async with client_of(joined([tracks_with(1, device_operations()), Stage(echo, hears=("tracks",))])) as (
             client,
             _,
         ):
@@ -85,7 +85,7 @@ def test_arrivals_reads_no_fix_before_its_plan_while_shipments_is_down(caplog: p
 def test_a_stage_that_only_hears_in_order_goes_on_without_an_unreachable_source() -> None:
     [port] = claim_ports(1)
     echo = Service.keyed("echo", commands=ReceivedEvent, messages=ReceivedEvent, value=int, apply=_echo)
-    stages = [tracks_with(1, DEVICE_OPERATIONS), Stage(echo, hears=("shipments", "tracks"), hears_in_order=True)]
+    stages = [tracks_with(1, device_operations()), Stage(echo, hears=("shipments", "tracks"), hears_in_order=True)]
 
     async def main() -> None:
         async with client_of(joined(stages, elsewhere={"shipments": f"http://127.0.0.1:{port}"})) as (client, _):

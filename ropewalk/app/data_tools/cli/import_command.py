@@ -3,13 +3,12 @@
 The file is read whole first, so that `imports.runs` can compare it with the last run before a row is sent.
 
 Promise:    rows are applied in the file's order, as `serving.batches` keeps it, except that a row waits for a later
-            one that it refers to. A second run doubles none, for as long as the app remembers request ids.
+            one that it refers to. A second run doubles none, under any name and on any day.
 Checked by: tests/app/test_import.py, test_import_runs.py
 """
 
-import re
-import sys
 import time
+from array import array
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import tzinfo
 from itertools import groupby, islice
@@ -23,7 +22,7 @@ from rich.progress import Progress
 
 from ropewalk.app.data_tools.cli.row_input import file_options, read_file, warn
 from ropewalk.app.data_tools.imports.row_files import Row, RowReader
-from ropewalk.app.data_tools.imports.runs import ImportRun, Intent
+from ropewalk.app.data_tools.imports.runs import Intent, run_after
 from ropewalk.app.data_tools.imports.spool import RowSpool, parents_first
 from ropewalk.app.database.rows.cells import Dialect, Notation
 from ropewalk.app.state_machine.execution.import_messages import (
@@ -62,12 +61,6 @@ _BATCH_BYTES: Final = 512 * 1_024
 _PATIENCE_S: Final = 60.0
 """How long one batch is retried, through overload or a failover."""
 
-_PAUSE_S: Final = 15
-"""The time to stop a repeat of an old import at a terminal. A question would block a script that has a terminal."""
-
-_COPY_MARKS: Final = re.compile(r"^Copy of |(?: -)? [Cc]opy(?: \d+)?| ?\(\d+\)")
-"""The additions of browsers, file managers and spreadsheets to the name of a copy."""
-
 _DESCRIBED: Final = json_with(commands={str: json_with(properties=dict, required=[str])}, components={str: dict})
 _RESULTS: Final = json_with(results=[dict])
 
@@ -85,7 +78,7 @@ class Imported(msgspec.Struct):
 @click.argument("file", type=INPUT_FILE)
 @file_options
 @click.option("--name", help="Runs with the same name send each row once. Default: the file's name.")
-@click.option("--resume", is_flag=True, help="Skip the rows that another file with this name had too.")
+@click.option("--resume", is_flag=True, help="Skip the rows that an earlier import of a similar file had too.")
 @click.option("--again", is_flag=True, help="Send all rows, also those that were imported before.")
 @click.option("--dry-run", is_flag=True, help="Print each row's arguments as JSON, and send nothing.")
 @client_options
@@ -99,8 +92,8 @@ def import_rows(
     Columns are the command's parameters, or the fields of the row that it takes. Rows run in the file's order.
     Refused rows are listed with their line, and the exit code is then 1.
 
-    After Ctrl-C, or after correcting rows, run it again: no row takes effect twice while the app remembers request
-    ids, which is a day by default. Another file with the same name and some equal rows needs --again or --resume.
+    A file takes effect once. After Ctrl-C, or after correcting rows, run it again. A copy of an imported file, or
+    another file with its name and some equal rows, needs --again or --resume.
     """
     if resume and again:
         raise click.UsageError("Use either --resume or --again.")
@@ -108,15 +101,14 @@ def import_rows(
         raise click.UsageError("Use --name with standard input, so that a second run can be told from a new import.")
     with open_command_client(url, headers={PRIORITY: "bulk"}) as client, reporting():
         described = _description(client, command, url)
-        validated = () if revalidate else described["commands"][command].get("x-validated-tables", ())
         reader = RowReader(
             described["commands"][command],
             described["components"].get("schemas", {}),
             renamed=renamed,
             ignored=ignored,
             notation=Notation(decimal_mark, date_order, dialect=dialect, zone=zone),
-            exported_fields=described.get("tables", {}).get(_COPY_MARKS.sub("", file.name.partition(".")[0]), ()),
-            validated_tables={table: described["tables"][table] for table in validated},
+            tables=described["tables"],
+            file_name=file.name,
             warn=warn,
         )
         run = _Import(client, command, name or file.name, as_json=as_json, guards_exports=not revalidate)
@@ -176,7 +168,6 @@ class _Import:
         self.counts = Imported()
         self._line = 0
         self._unconfirmed = 0
-        self._earlier: set[int] = set()
         self._parents: dict[int, list[int]] = {}
 
     def show(self, rows: Iterable[Row]) -> None:
@@ -188,23 +179,22 @@ class _Import:
 
     def begin(self, rows: RowSpool, intent: Intent, row_parameter: str, *, checks_zones: bool) -> None:
         """Decide which rows to send. Raises if the file needs an option."""
-        self._rows, self._run = rows, ImportRun(rows.keys, self._find)
-        last = self._ask(ReadRecord(self._command, self.scope.hex()))
-        self._run.follow(last.record, last.age_s, intent)
-        if self._run.notice:
-            warn(self._run.notice)
-        if self._run.repeats_last and sys.stderr.isatty():
-            warn(f"Starting in {_PAUSE_S} seconds. Press Ctrl-C to send nothing. --again starts at once.")
-            time.sleep(_PAUSE_S)
+        last = self._ask(ReadRecord(self._command, self.scope.hex(), rows.aliases))
+        self._rows, self._run = rows, run_after(last, rows.keys_within, self.scope, self._find, intent)
         if checks_zones and (fields := rows.naive & {*last.aware_fields}):
             self._check_zones(fields)
         for table in last.self_references:
             self._parents |= rows.parents(table, row_parameter)
         cycles = {self._key_of(each): each for each in parents_first(self._parents, self._parents) if len(each) > 1}
-        self._run.done.update(*(cycles[key] for key in self._find(cycles)))
+        for key in self._find(cycles):
+            for place in cycles[key]:
+                self._run.is_done[place] = True
+
+    def _unsent(self) -> Iterable[int]:
+        return (place for place, is_done in enumerate(self._run.is_done) if not is_done)
 
     def _check_zones(self, fields: set[str]) -> None:
-        rows = ((place, self._rows[place]) for place in range(len(self._rows.keys)) if place not in self._run.done)
+        rows = ((place, self._rows[place]) for place in self._unsent())
         places = [place for place, row in rows if not row.is_exported and fields.intersection(row.naive)]
         if new := {*places} - {*self._run.imported_among(places)}:
             row = self._rows[min(new)]
@@ -216,11 +206,13 @@ class _Import:
     def send(self, progress: Progress) -> None:
         """Send the rows in order, and then those that have waited for a later row."""
         run, waiting = self._run, list[int]()
-        places = [place for place in range(len(self._rows.keys)) if place not in run.done]
-        self.counts.already_imported = len(run.done)
+        places = array("I", self._unsent())
+        self.counts.already_imported = len(run.is_done) - len(places)
+        if not places:
+            return
         try:
-            self._earlier = {*run.imported_among(places)}
-            self._save(has_ended=not places)
+            self._save(has_ended=False)
+            run.imported_among(places)
             self._send_all(progress.track(places, description="Sending"), waiting)
             for is_alone, groups in groupby(parents_first(waiting, self._parents), lambda each: len(each) == 1):
                 if is_alone:
@@ -253,7 +245,7 @@ class _Import:
         run, refused_before = self._run, self.counts.refused
         commands = [
             {"name": self._command, "arguments": msgspec.Raw(row.arguments), "key": run.key_at(place)}
-            | ({"is_exported": True} if row.is_exported and self._guards_exports else {})
+            | ({"is_exported": True} if row.may_be_exported and self._guards_exports else {})
             for place, row in batch.items()
             if not row.problem
         ]
@@ -265,7 +257,7 @@ class _Import:
             result = {"refused": {"code": "unreadable", "detail": row.problem}} if row.problem else next(results)
             # A repeat whose numbers are spelled in another way is also refused, as `key_reused`.
             if (is_repeat := bool(result.get("is_repeat"))) or not (refused := result.get("refused")):
-                is_repeat &= not is_retry or place in self._earlier
+                is_repeat &= not is_retry or run.was_imported(place)
                 run.note_imported(run.key_at(place), is_repeat=is_repeat)
                 self.counts.already_imported += is_repeat
                 self.counts.imported += not is_repeat
@@ -309,7 +301,9 @@ class _Import:
 
     def _save(self, *, has_ended: bool) -> None:
         if has_ended or not self._run.needs_last_record:
-            self._ask(SaveRecord(self._command, self.scope.hex(), self._run.record(has_ended=has_ended)))
+            self._ask(
+                SaveRecord(self._command, self.scope.hex(), self._run.record(has_ended=has_ended), self._rows.aliases)
+            )
 
     def _ask(self, request: ImportRequest) -> ImportReply:
         return msgspec.convert(self._post("/imports", request, json_of(ImportReply)), ImportReply)
@@ -341,7 +335,7 @@ def _rows(count: int) -> str:
 def _summary(counts: Imported, *, again: bool) -> str:
     words = f"Imported {_rows(counts.imported)}."
     if counts.already_imported:
-        words += f" Skipped {counts.already_imported:,} that an earlier run with this name has imported."
+        words += f" Skipped {counts.already_imported:,} that an earlier run has imported."
         if not counts.imported:
             words += " To send them again, use --again."
     if counts.refused:

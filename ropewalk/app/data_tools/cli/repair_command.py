@@ -27,6 +27,7 @@ from msgspec.structs import replace
 from rich.progress import Progress
 
 from ropewalk.app.data_tools.cli.row_input import file_options, read_file, warn
+from ropewalk.app.data_tools.exports.etags import etags_file, read_etags
 from ropewalk.app.data_tools.imports.row_files import Row, RowReader
 from ropewalk.app.database.limits import REPAIR_UNDO_DAYS
 from ropewalk.app.database.rows.cells import Dialect, Notation
@@ -79,7 +80,7 @@ _OF_ALL: Final = {"app", "who", "url", "as_json"}
 _OF_CHANGES: Final = {"table", "reason", "deletes", "dry_run", "yes", "again", "renamed", "ignored", "zone"}
 _OPTIONS: Final = {
     "statement": _OF_CHANGES | {"with_private"},
-    "file": _OF_CHANGES | {"decimal_mark", "date_order", "dialect", "encoding", "revalidate"},
+    "file": _OF_CHANGES | {"decimal_mark", "date_order", "dialect", "encoding", "revalidate", "export", "overwrite"},
     "undone": {"reason", "dry_run", "yes"},
     "lists": set(),
 }
@@ -101,6 +102,18 @@ class _Request(NamedTuple):
     encoding: str | None
     revalidate: bool
     zone: tzinfo | None
+    export: Path | None
+    overwrite: bool
+
+    def etags(self, table: str) -> Path | None:
+        """Return the etags of the export that the file comes from, if that is known."""
+        if self.file is None or (str(self.file) == "-" and not self.export):
+            return None
+        if (file := etags_file(self.export or self.file.parent, table)).is_file():
+            return file
+        if self.export:
+            raise click.ClickException(f"{self.export} has no {file.name}. Export the table again.")
+        return None
 
     def checksum(self, table: TableDescription) -> str:
         """Return a text by which a second run finds the first. A pipe can't be compared, so it is always new."""
@@ -108,13 +121,23 @@ class _Request(NamedTuple):
         if self.file is not None and str(self.file) != "-" and self.file.is_file():
             with self.file.open("rb") as stream:
                 content = file_digest(stream, "sha256").digest()
-        return checksum(repr((table.app, table.name, content, *self._replace(file=None))).encode()).hex()
+        # Stored plans are named by this, so later options only count if they are given.
+        *options, export, overwrite = self._replace(file=None)
+        return checksum(
+            repr((table.app, table.name, content, *options, *filter(None, [export, overwrite]))).encode()
+        ).hex()
 
 
 @click.command()
 @click.argument("table", required=False)
 @click.option("--select", "statement", metavar="SQL", help="A query for the key and the fields to change.")
 @click.option("--file", type=INPUT_FILE, help="Take them from CSV or JSON Lines instead.")
+@click.option(
+    "--export",
+    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    help="The export that --file was edited from.  [default: the file's folder]",
+)
+@click.option("--overwrite", is_flag=True, help="Apply --file also to rows that have changed since its export.")
 @click.option("--delete", "deletes", is_flag=True, help="Delete the rows with these keys, and their cascades.")
 @click.option("--reason", default="", help="Why, for the history and the list of actions.")
 @click.option("--dry-run", is_flag=True, help="Show the preview, and change nothing.")
@@ -281,22 +304,29 @@ def _fill(plan: RepairPlan, request: _Request, url: str, app: str | None) -> Non
     """Read the request's rows into a plan, and complete it."""
     state, table = plan.state, plan.state.table
     state.rules = ValueRules(table.aware_fields, is_utc=request.file is None)
+    etags = request.etags(table.name)
     reader = RowReader(
         {**table.schema, "required": table.key},
         table.components,
         renamed=request.renamed,
         ignored=request.ignored,
-        notation=Notation(request.decimal_mark, request.date_order, dialect=request.dialect, zone=request.zone),
+        notation=Notation(
+            request.decimal_mark,
+            request.date_order,
+            dialect=request.dialect,
+            zone=request.zone,
+            marks="remove" if etags else "refuse",
+        ),
         warn=warn,
         table=table.name,
     )
 
     def noted(rows: Iterable[Row]) -> Iterator[tuple[int, bytes, str]]:
-        for number, row in enumerate(rows):
-            if not (number or row.problem or request.deletes) and msgspec.json.decode(row.arguments).keys() <= {
-                *table.key
-            }:
-                raise click.ClickException("The rows have only their key. Add the fields to change, or use --delete.")
+        is_checked = request.deletes
+        for row in rows:
+            if not (is_checked or row.problem):
+                _check_columns(row, table, may_be_stale=request.file is not None and not (etags or request.overwrite))
+                is_checked = True
             if row.is_exported and not (state.rules.is_exported or request.revalidate):
                 state.rules = replace(state.rules, is_exported=True)
             yield row.line, row.arguments, row.problem
@@ -307,10 +337,25 @@ def _fill(plan: RepairPlan, request: _Request, url: str, app: str | None) -> Non
         with Progress(console=error_console(), transient=True, disable=not error_console().is_terminal) as progress:
             count = plan.add(noted(read_file(request.file, reader, request.encoding, progress)))
     _run(plan.check(), "Checking", count)
+    if etags and not request.overwrite:
+        plan.skip_changed(read_etags(etags))
     if request.statement and count:
         again = (row.arguments for row in _selected(request, reader, url, app))
         plan.confirm(again, may_differ=bool(_VOLATILE.search(request.statement)))
     _run(plan.complete(), "Finding cascades", None)
+
+
+def _check_columns(row: Row, table: TableDescription, *, may_be_stale: bool) -> None:
+    given, fields = (
+        each.keys() - table.key for each in (msgspec.json.decode(row.arguments), table.schema["properties"])
+    )
+    if not given:
+        raise click.ClickException("The rows have only their key. Add the fields to change, or use --delete.")
+    if may_be_stale and (row.is_exported or (given >= fields and len(fields) > 1)):
+        raise click.ClickException(
+            "The file has whole rows, so it would undo all changes since it was written. Name the folder of its "
+            "export with --export, or keep only the key and the column to change, or use --overwrite."
+        )
 
 
 def _selected(request: _Request, reader: RowReader, url: str, app: str | None) -> Iterator[Row]:

@@ -27,7 +27,8 @@ from ropewalk.app.data_tools.sql.sqlite import open_sqlite
 from ropewalk.app.data_tools.sql.status import OtherApp
 from ropewalk.cli_toolkit.tables import layout, moment
 from ropewalk.cli_toolkit.terminal import open_console, reporting, say, say_document
-from ropewalk.core.spreadsheet_cells import marked
+from ropewalk.text.decoding import decode
+from ropewalk.text.spreadsheet_cells import marked
 
 _COPY_VERSION: Final = 2
 """Part of a private copy's name. Those of version 1 don't know their enums' values and nested decimals."""
@@ -114,10 +115,9 @@ def _expanded(statement: str, apps: list[str]) -> str:
 
 def _statements_in(script: bytes) -> list[str]:
     try:
-        text = script.decode("utf-16" if script.startswith((b"\xff\xfe", b"\xfe\xff")) else "utf-8-sig")
-        statements, rest = split_statements(text)
-    except ValueError:
-        raise click.UsageError("The statement is not UTF-8 text. Save it as UTF-8.") from None
+        statements, rest = split_statements(decode(script))
+    except ValueError as error:
+        raise click.UsageError(f"The statement can't be read. {error}") from None
     if not statements and not rest:
         raise click.UsageError('There is no statement. Try "select count(*) from TABLE", or .tables.')
     return [*statements, rest] if rest else statements

@@ -3,6 +3,8 @@
 CSV and SQLite need their columns first, so each table is read twice for them. A list or a nested row is JSON in one
 cell. Where that leaves a value's type open, CSV and JSON Lines also have its stored form, in `$exact`.
 
+Beside each file is a hidden one with the etags of its rows, by which `ropewalk repair` finds those changed since.
+
 Promise:    every row has the table's present fields; no number loses digits; `ropewalk import` reads the files.
 Checked by: tests/app/test_export.py
 """
@@ -15,12 +17,13 @@ from contextlib import closing
 from datetime import timedelta
 from json import JSONDecoder
 from pathlib import Path
-from typing import Any, Final
+from typing import IO, Any, Final
 
 import msgspec
 
 from ropewalk.app.callables.registry import Registry
 from ropewalk.app.data_tools.exports.copies import AppCopy
+from ropewalk.app.data_tools.exports.etags import etags_file
 from ropewalk.app.data_tools.imports.csv_records import export_cell, export_header
 from ropewalk.app.database.rows.cells import ABSENT, EXACT, EXPORT_LINE_END, cell_text, json_in
 from ropewalk.app.database.rows.codec import MARK, RowCodec
@@ -29,8 +32,9 @@ from ropewalk.app.database.rows.missing_values import completer_of
 from ropewalk.app.database.store.keys import END
 from ropewalk.app.database.store.schema import COUNTS, GENERATION_BYTES, TableSchema, prefix_of
 from ropewalk.app.state_machine.state import AppState
-from ropewalk.core.spreadsheet_cells import marked
+from ropewalk.core.codec import checksum
 from ropewalk.errors import Rejected, described
+from ropewalk.text.spreadsheet_cells import marked
 
 _DECIMAL: Final = re.compile(r"-?(?:0|[1-9][0-9]*)(?:\.[0-9]+)?")
 _EXACT_DIGITS: Final = 15
@@ -66,10 +70,12 @@ class ExportedTable:
         self._texts = {name for name in self._names if types[name] in (["string"], ["number", "string"])}
         self._texts |= {name for name in self._names if not types[name] and choice_types(self.schema, name) == {str}}
 
-    def rows(self) -> Iterator[bytes]:
-        """Yield each row as JSON: partition after partition, in the order of their keys."""
+    def rows(self, etags: IO[bytes] | None = None) -> Iterator[bytes]:
+        """Yield each row as JSON: partition after partition, in the order of their keys. Write their `etags`."""
         for machine, table in self._parts:
             for stored in self._rows_in(machine, table):
+                if etags:
+                    etags.write(checksum(stored))
                 plain = RowCodec.plain(stored)
                 if plain != stored.rstrip() and plain.startswith(b"{"):
                     row, tagged = msgspec.json.decode(plain), msgspec.json.decode(stored)
@@ -144,9 +150,9 @@ class ExportedTable:
             for name, kinds in seen.items()
         }
 
-    def cells(self, columns: Sequence[str]) -> Iterator[list[Any]]:
+    def cells(self, columns: Sequence[str], etags: IO[bytes] | None = None) -> Iterator[list[Any]]:
         """Yield the values of each row for these columns."""
-        for json in self.rows():
+        for json in self.rows(etags):
             row = msgspec.json.decode(json)
             if EXACT in columns:
                 row[EXACT] = self.pop_exact(row) or None
@@ -170,8 +176,8 @@ def write_json_lines(tables: Sequence[ExportedTable], folder: Path) -> None:
     """Write TABLE.jsonl for each table into a new folder."""
     folder.mkdir(mode=0o700)
     for table in tables:
-        with (folder / f"{table.name}.jsonl").open("xb") as file:
-            file.writelines(row + EXPORT_LINE_END.encode() for row in table.rows())
+        with (folder / f"{table.name}.jsonl").open("xb") as file, etags_file(folder, table.name).open("xb") as etags:
+            file.writelines(row + EXPORT_LINE_END.encode() for row in table.rows(etags))
 
 
 def write_csv(tables: Sequence[ExportedTable], folder: Path) -> None:
@@ -181,9 +187,12 @@ def write_csv(tables: Sequence[ExportedTable], folder: Path) -> None:
         columns = table.columns()
         if table.needs_exact:
             columns[EXACT] = "TEXT"
-        with (folder / f"{table.name}.csv").open("x", encoding="utf-8", newline="") as file:
+        with (
+            (folder / f"{table.name}.csv").open("x", encoding="utf-8", newline="") as file,
+            etags_file(folder, table.name).open("xb") as etags,
+        ):
             file.write(export_header(list(map(marked, columns))) + "\r\n")
-            for row in table.cells(list(columns)):
+            for row in table.cells(list(columns), etags):
                 file.write(",".join(map(export_cell, map(_csv_cell, row, columns.values()))) + "\r\n")
 
 
@@ -194,9 +203,12 @@ def write_raw_csv(tables: Sequence[ExportedTable], folder: Path) -> None:
         columns = list(table.columns())
         columns += [EXACT] * table.needs_exact
         types = [table.schema.types.get(name, []) for name in columns]
-        with (folder / f"{table.name}.csv").open("x", encoding="utf-8", newline="") as file:
+        with (
+            (folder / f"{table.name}.csv").open("x", encoding="utf-8", newline="") as file,
+            etags_file(folder, table.name).open("xb") as etags,
+        ):
             file.write(",".join(map(export_cell, columns)) + "\n")
-            for row in table.cells(columns):
+            for row in table.cells(columns, etags):
                 file.write(",".join(map(export_cell, map(_raw_cell, row, types))) + "\n")
 
 

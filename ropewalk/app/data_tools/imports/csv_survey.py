@@ -4,14 +4,15 @@ Promise:    a decision that changes what a cell means is reported.
 Checked by: tests/app/test_import.py
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 
-from ropewalk.app.data_tools.imports.csv_records import NEEDS_QUOTES, CsvRecord
+from ropewalk.app.data_tools.imports.csv_records import NEEDS_QUOTES
 from ropewalk.app.database.rows.cells import Clue, Column, Dialect, Notation
+from ropewalk.text.csv_tables import CsvRow, CsvTable
 
 
 def survey(
-    records: Iterable[CsvRecord],
+    table: CsvTable,
     columns: Mapping[int, tuple[str, Column]],
     given: Notation,
     warn: Callable[[str], None],
@@ -20,23 +21,22 @@ def survey(
     first_lines: dict[int, dict[Clue, int]] = {place: {} for place in columns}
     in_file: set[Clue] = set()
     unclear_line = 0
-    for record in records:
-        if not (unclear_line or given.dialect) and _depends_on_dialect(record, columns):
-            unclear_line = record.line
-        if record.is_padded:
-            in_file.add(Clue.PADDED)
-        for place in record.quoted:
-            if not record.cells[place] and len(record.cells) > 1:
-                may_be_text = place not in columns or columns[place][1].is_text
-                in_file.add(Clue.QUOTED_EMPTY if may_be_text else Clue.NOT_POSTGRESQL)
-            elif not NEEDS_QUOTES.search(record.cells[place]):
-                in_file.add(Clue.NOT_POSTGRESQL)
-        for place, cell in enumerate(record.cells):
-            if not cell and place not in record.quoted:
-                in_file.add(Clue.BARE_EMPTY)
-            elif cell and place in columns and (clue := columns[place][1].clue_in(cell.strip())):
-                first_lines[place].setdefault(clue, record.line)
+    for row in () if given.dialect == "export" else table.rows(trusts_quotes=True):
+        if row.problem or not row.cells:
+            continue
+        if not given.dialect:
+            _note_dialect(row, table, columns, in_file)
+            if not unclear_line and (Clue.PADDED in in_file or _depends_on_dialect(row, columns)):
+                unclear_line = row.line
+        for place, (_, column) in columns.items():
+            if row.cells[place] and (clue := column.clue_in(row.cells[place])):
+                first_lines[place].setdefault(clue, row.line)
     in_file.update(*first_lines.values())
+    # Whole numbers have no fractions that could show their decimal mark.
+    marks = {clue: line for each in first_lines.values() for clue, line in each.items() if clue.value in (".", ",")}
+    for place, (_, column) in columns.items():
+        if column.is_whole and marks.keys().isdisjoint(first_lines[place]):
+            first_lines[place] |= marks
     common = given._replace(
         dialect=given.dialect or _dialect(in_file, unclear_line, warn),
         has_decimal_commas=Clue.DECIMAL_COMMA in in_file,
@@ -44,10 +44,25 @@ def survey(
     return {place: _notation(columns[place][0], clues, common, warn) for place, clues in first_lines.items()}
 
 
-def _depends_on_dialect(record: CsvRecord, columns: Mapping[int, tuple[str, Column]]) -> bool:
-    return record.is_padded or any(
-        columns[place][1].depends_on_dialect(cell) for place, cell in enumerate(record.cells) if place in columns
-    )
+def _note_dialect(row: CsvRow, table: CsvTable, columns: Mapping[int, tuple[str, Column]], clues: set[Clue]) -> None:
+    cells, quoted = row.cells, table.quoted(row)
+    source, joined = row.text.rstrip("\r\n"), table.delimiter.join(cells)
+    if len(source.replace('"', "").rstrip(table.delimiter)) > len(joined.replace('"', "").rstrip(table.delimiter)):
+        clues.add(Clue.PADDED)
+    for place in quoted:
+        if place >= len(cells):
+            break
+        if not cells[place] and len(cells) > 1:
+            may_be_text = place not in columns or columns[place][1].is_text
+            clues.add(Clue.QUOTED_EMPTY if may_be_text else Clue.NOT_POSTGRESQL)
+        elif not NEEDS_QUOTES.search(cells[place]) and "\n" not in source:
+            clues.add(Clue.NOT_POSTGRESQL)
+    if "" in cells and any(not cell and place not in quoted for place, cell in enumerate(cells)):
+        clues.add(Clue.BARE_EMPTY)
+
+
+def _depends_on_dialect(row: CsvRow, columns: Mapping[int, tuple[str, Column]]) -> bool:
+    return any(column.depends_on_dialect(row.cells[place]) for place, (_, column) in columns.items())
 
 
 def _dialect(clues: set[Clue], unclear_line: int, warn: Callable[[str], None]) -> Dialect:
@@ -62,7 +77,7 @@ def _dialect(clues: set[Clue], unclear_line: int, warn: Callable[[str], None]) -
     elif unclear_line:
         warn(
             f"Reading this as a spreadsheet's CSV. If PostgreSQL wrote it, line {unclear_line} has other values: "
-            "use --dialect postgresql, which keeps NULL, spaces, apostrophes and JSON."
+            "use --dialect postgresql, which keeps NULL, spaces and JSON."
         )
     return "spreadsheet"
 
@@ -77,6 +92,11 @@ def _notation(name: str, first_lines: Mapping[Clue, int], common: Notation, warn
             warn(f"Reading `{name}` with {option} {seen[0].value} because of line {first_lines[seen[0]]}.")
         return str(seen[0].value)
 
+    if Clue.MARKED in first_lines and common.dialect == "spreadsheet" and common.marks == "keep":
+        warn(
+            f"Keeping the apostrophe before `{name}` in line {first_lines[Clue.MARKED]}. If it only marks a text for "
+            "spreadsheets, use --dialect spreadsheet."
+        )
     mark = common.decimal_mark or (None if common.dialect == "spreadsheet" else ".")
     return common._replace(
         decimal_mark=mark or decided("--decimal-mark", Clue.DECIMAL_POINT, Clue.DECIMAL_COMMA),

@@ -7,8 +7,6 @@ Promise:    no column or cell is left out silently: it is read, named in `ignore
 Checked by: tests/app/test_import.py
 """
 
-import csv
-import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
 from itertools import islice
@@ -17,7 +15,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from ropewalk.app.data_tools.imports.csv_records import CsvRecord, export_header, merged_through, read_records
+from ropewalk.app.data_tools.imports.csv_records import export_header
 from ropewalk.app.data_tools.imports.csv_survey import survey
 from ropewalk.app.database.rows.cells import (
     ABSENT,
@@ -26,23 +24,15 @@ from ropewalk.app.database.rows.cells import (
     Column,
     Notation,
     cell_text,
-    in_zone,
     naive_moment,
 )
 from ropewalk.app.database.rows.forms import without_tags
 from ropewalk.core.limits import COMMAND_BYTES_MAX
-from ropewalk.core.spreadsheet_cells import unmarked
-from ropewalk.core.text_files import repaired_line
 from ropewalk.errors import Rejected, abridged
+from ropewalk.text.csv_tables import CsvRow, CsvTable
+from ropewalk.text.dates import in_zone
+from ropewalk.text.spreadsheet_cells import unmarked
 
-_HEADER_WITHIN: Final = 50
-"""The most lines of titles and comments above the header of a CSV file."""
-
-_LINES_SHOWN: Final = 10
-_DELIMITERS: Final = ",;\t|"
-_SPREADSHEETS: Final = ("PK\x03\x04", "ÐÏ\x11à")
-_TOTAL: Final = re.compile(r"(?i)(?:grand |sub-?)?(?:totals?|totale|totaal|sum|summe|gesamt):?")
-_FIGURE: Final = re.compile(r"[-+\u2212]?[0-9][0-9.,'\s]*")
 _OBJECT: Final = msgspec.json.Decoder(dict[str, msgspec.Raw])
 
 
@@ -50,7 +40,7 @@ class Row(NamedTuple):
     """A row by its first line: its `arguments` as a JSON object with sorted members, or why it can't be read.
 
     `identity` is equal for rows with equal values, however many decimal places they show. `naive` names the times
-    that have no offset.
+    that have no offset. A row that `may_be_exported` has an export's marks, or a validated table's fields.
     """
 
     line: int
@@ -59,15 +49,16 @@ class Row(NamedTuple):
     problem: str = ""
     is_exported: bool = False
     naive: tuple[str, ...] = ()
+    may_be_exported: bool = False
 
 
 class RowReader:
     """A reader of files for one command, whose arguments have this JSON Schema.
 
-    `renamed` maps columns to parameters, and `ignored` names the columns to leave out. A file with exactly the
-    `exported_fields` counts as an export, even if it has lost its marks. One with the fields of one of the
-    `validated_tables` may be an export. `warn` receives each guess. For a repair, the schema is that of a `table`,
-    whose key is required, and an empty cell is an empty value.
+    `renamed` maps columns to parameters, and `ignored` names the columns to leave out. A file with the fields of one
+    of the app's `tables` may be an export that has lost its marks. It is one if its `file_name` has the table's too.
+    `warn` receives each guess. For a repair, the schema is that of a `table`, whose key is required, and an empty
+    cell is an empty value.
     """
 
     def __init__(
@@ -78,8 +69,8 @@ class RowReader:
         renamed: Mapping[str, str],
         ignored: Collection[str],
         notation: Notation,
-        exported_fields: Collection[str] = (),
-        validated_tables: Mapping[str, Collection[str]] | None = None,
+        tables: Mapping[str, Collection[str]] | None = None,
+        file_name: str = "",
         warn: Callable[[str], None] = lambda _: None,
         table: str = "",
     ) -> None:
@@ -106,45 +97,44 @@ class RowReader:
         self._given = {_plain(name): to for name, to in [*renamed.items(), *[(each, "") for each in ignored]]}
         self._alike = {_plain(name): name for name in self._known}
         self._allows_extras, self._extras = row.get("allows_extras", False), set[str]()
-        self._validated_tables = {} if self._takes_stored else validated_tables or {}
+        self._tables, self._file_name = {name: {*fields} for name, fields in (tables or {}).items()}, file_name
+        self._validated = [
+            self._tables[name] for name in schema.get("x-validated-tables", ()) if name in self._tables
+        ]
         self._reads_exact = EXACT not in ignored
-        self._notation, self._exported_fields, self._warn = notation, set(exported_fields), warn
+        self._notation, self._warn = notation, warn
 
-    def rows(self, lines: Iterable[str]) -> Iterator[Row]:
+    def rows(self, lines: Iterable[str], *, has_byte_order_mark: bool = False) -> Iterator[Row]:
         """Yield a file's rows. Raises Rejected, before the first, if the file as a whole doesn't fit the command.
 
         `lines` is iterated several times.
         """
-        beginning = list(map(repaired_line, islice(lines, _HEADER_WITHIN)))
-        first = next((line.strip() for line in beginning if line.strip()), "")
+        beginning = list(islice(filter(None, map(str.strip, lines)), 3))
+        first = "".join(beginning[:1])
         if not first:
             raise Rejected("The file is empty.")
-        if first.startswith(_SPREADSHEETS):
-            raise Rejected("The file is a workbook or an archive. Save the sheet as CSV.")
         if first == "{" or (first.startswith("[") and first[1:].lstrip()[:1] in ("", "{")):
             raise Rejected("The file is one JSON document. Write one object a line, as `jq -c '.[]' FILE` does.")
         if first.startswith("{"):
             if self._notation.dialect:
                 raise Rejected("--dialect is for CSV, and this file is JSON Lines.")
-            return self._json_rows(map(repaired_line, lines))
+            return self._json_rows(lines)
         if first.startswith(("#", "//", "```")) and any(line.startswith('{"') for line in beginning[1:3]):
             raise Rejected("JSON Lines has no comments or fences. Remove the lines that are not objects.")
-        _, before, delimiter = max(
-            (sum(bool(self._parameter(cell)) for cell in _cells(line, delimiter)), -number, -place)
-            for number, line in enumerate(beginning, 1)
-            for place, delimiter in enumerate(_DELIMITERS)
-        )
-        notation = self._notation._replace(delimiter=_DELIMITERS[-delimiter])
-        header = _cells(beginning[-before - 1], notation.delimiter)
+        table = self._table_in(lines)
+        header, notation = table.header, self._notation._replace(delimiter=table.delimiter)
+        if notation.dialect == "spreadsheet" or self._is_saved_export(header):
+            notation = notation._replace(marks="remove")
+        elif any(fields <= {*header} for fields in self._tables.values()):
+            notation = notation._replace(marks="refuse")
         if notation.dialect is None:
-            top = next(iter(lines)).rstrip("\r\n")
-            if top == export_header(header):
+            if table.line == 1 and "\ufeff" * has_byte_order_mark + table.header_text == export_header(header):
                 notation = notation._replace(dialect="export")
-            elif top != notation.delimiter.join(header):
+            elif table.line > 1 or has_byte_order_mark or table.header_text != table.delimiter.join(header):
                 notation = notation._replace(dialect="spreadsheet")
         if notation.dialect == "export":
             self._admit_extras(header := list(map(unmarked, header)))
-        return self._csv_rows(lines, header, self._names(header, line=-before), notation, before=-before)
+        return self._csv_rows(lines, table, header, self._names(header, line=table.line), notation)
 
     def selected(
         self,
@@ -179,7 +169,7 @@ class RowReader:
             if self._notation.zone is None:
                 yield _bounded(Row(line, msgspec.json.encode(fields)))
             else:
-                yield self._row(line, {name: msgspec.json.encode(each) for name, each in fields.items()}, False)
+                yield self._row(line, {name: msgspec.json.encode(each) for name, each in fields.items()})
 
     def _admit_extras(self, columns: Collection[str]) -> None:
         """Take an export's unknown columns for extra fields, if the row's model allows those."""
@@ -189,20 +179,16 @@ class RowReader:
                 self._fields[name] = self._flat[name] = self._known[name] = Column({}, {}, is_required=False)
                 self._extras.add(name)
 
-    def _is_unmarked_export(self, columns: Collection[str]) -> bool:
-        """Return True if a file without an export's marks counts as one. Warn once if it may be one."""
-        if EXACT in columns or set(columns) == self._exported_fields:
-            return True
-        for table, fields in self._validated_tables.items():
-            if all(name in columns for name in fields):
-                self._warn(
-                    f"This file has the fields of the table {table}. If it comes from an export, validators may hash "
-                    "or escape its values a second time: import it into a command that takes `row: Stored[YourRow]`. "
-                    "If its values are new, --revalidate turns this warning off."
-                )
-                self._validated_tables = {}
-                break
-        return False
+    def _is_saved_export(self, columns: Collection[str]) -> bool:
+        return EXACT in columns or any(
+            name in self._file_name and fields == {*columns} for name, fields in self._tables.items()
+        )
+
+    def _has_validated_fields(self, columns: Collection[str]) -> bool:
+        return any(fields.issubset(columns) for fields in self._validated)
+
+    def _table_in(self, lines: Iterable[str]) -> CsvTable:
+        return CsvTable(lines, lambda names: sum(map(bool, map(self._parameter, names))))
 
     def _parameter(self, column: str) -> str | None:
         """Return the parameter for a column, an empty text if it is ignored, or None if it is unknown."""
@@ -238,81 +224,47 @@ class RowReader:
         return f"The column {abridged(column)} is unknown. {self._takes} {advice}"
 
     def _csv_rows(
-        self, lines: Iterable[str], header: list[str], names: list[str | None], given: Notation, *, before: int
+        self, lines: Iterable[str], table: CsvTable, header: list[str], names: list[str | None], given: Notation
     ) -> Iterator[Row]:
-        def records(*, is_verbatim: bool) -> Iterator[CsvRecord]:
-            body = islice(lines if is_verbatim else map(repaired_line, lines), before, None)
-            return read_records(body, given.delimiter, before=before, keeps_spaces=is_verbatim)
-
         columns = {place: (name, self._columns[name]) for place, name in enumerate(names) if name}
-        notations = survey(
-            () if given.dialect == "export" else records(is_verbatim=False), columns, given, self._warn
-        )
+        notations = survey(self._table_in(lines), columns, given, self._warn)
         [dialect] = {each.dialect for each in notations.values()}
-        is_exported = dialect == "export" or self._is_unmarked_export(header)
-        is_ragged, merges, short_rows = False, 0, 0
-        for record in records(is_verbatim=dialect != "spreadsheet"):
-            problem, is_short = record.problem, len(record.cells) <= max(columns)
-            if dialect != "export" and (last := merged_through(record, given.delimiter, len(header))):
-                merges += 1
-                if merges <= _LINES_SHOWN:
-                    self._warn(
-                        f"Reading lines {record.line} to {last} as one row, but they look like several. If a quote "
-                        'there is part of a value, put its cell in quotes, and write it twice ("").'
+        is_verbatim, is_exported = dialect != "spreadsheet", dialect == "export" or EXACT in header
+        may_be_exported = self._has_validated_fields(header)
+        for row in table.rows(
+            is_verbatim=is_verbatim, trusts_quotes=dialect == "export" or bool(self._notation.dialect)
+        ):
+            if row.problem:
+                yield Row(row.line, problem=row.problem)
+            elif row.cells:
+                try:
+                    members = self._csv_members(
+                        row, table.quoted(row) if is_verbatim else (), header, names, notations
                     )
-            if dialect == "spreadsheet" and not problem:
-                cells = list(map(str.strip, record.cells))
-                if not any(cells) or (before > 1 and cells == ["```"]):
-                    continue
-                if cells == header and len(header) > 1:
-                    self._warn(f"Skipping line {record.line}, which repeats the header.")
-                    continue
-                label, *others = filter(None, cells)
-                if _TOTAL.fullmatch(label) and others and all(map(_FIGURE.fullmatch, others)):
-                    problem = "This looks like a row of totals. Remove it, or import it as JSON Lines."
-                # Some programs leave out the empty cells at the end of each row.
-                is_ragged |= is_short and record.has_line_end
-            elif not problem and not repaired_line("".join(record.cells)) and len(record.cells) <= 1 < len(header):
-                continue
-            if is_short and record.cells and not is_ragged and not problem:
-                problem = f"The row has {len(record.cells)} of {len(header)} cells. The file may be cut off."
-            try:
-                if problem:
-                    yield Row(record.line, problem=problem)
+                except ValueError as error:
+                    yield Row(row.line, problem=str(error))
                 else:
-                    members = self._csv_members(record, header, names, notations)
-                    short_rows += is_short and is_ragged
-                    if is_short and is_ragged and short_rows <= _LINES_SHOWN:
-                        self._warn(
-                            f"Line {record.line} has {len(record.cells)} of {len(header)} cells. Reading the missing "
-                            "ones as empty."
-                        )
-                    yield self._row(record.line, members, is_exported, is_verbatim_csv=dialect != "spreadsheet")
-            except ValueError as error:
-                yield Row(record.line, problem=str(error))
-        if merges > _LINES_SHOWN:
-            self._warn(f"In all, {merges:,} rows look like several.")
-        if short_rows > _LINES_SHOWN:
-            self._warn(f"In all, {short_rows:,} rows have too few cells.")
+                    yield self._row(row.line, members, is_exported, may_be_exported, is_verbatim_csv=is_verbatim)
 
     def _csv_members(
-        self, record: CsvRecord, header: list[str], names: list[str | None], notations: Mapping[int, Notation]
+        self,
+        row: CsvRow,
+        quoted: Sequence[int],
+        header: list[str],
+        names: list[str | None],
+        notations: Mapping[int, Notation],
     ) -> dict[str, bytes]:
         members, exact = {}, {}
         if EXACT in header:
-            texts = dict(zip(header, map(unmarked, record.cells), strict=False))
-            exact = self._exact(texts.get(EXACT) or "{}", texts)
-        cells = record.cells or [""]
-        for place, cell in enumerate([*cells, *[""] * (len(names) - len(cells))] if self._is_repair else cells):
-            name = names[place] if place < len(names) else None
+            texts = dict(zip(header, map(unmarked, row.cells), strict=True))
+            exact = self._exact(texts[EXACT] or "{}", texts)
+        for place, (name, cell) in enumerate(zip(names, row.cells, strict=True)):
             if name is None and cell.strip():
                 advice = f"If a value contains {notations[min(notations)].delimiter!r}, put it in quotes."
                 raise ValueError(f"Cell {place + 1} has a value, but its column has no name. {advice}")
             try:
-                if name and name not in exact and (cell or place in record.quoted or name not in self._extras):
-                    members[name] = self._columns[name].json_of(
-                        cell, notations[place], is_quoted=place in record.quoted
-                    )
+                if name and name not in exact and (cell or place in quoted or name not in self._extras):
+                    members[name] = self._columns[name].json_of(cell, notations[place], is_quoted=place in quoted)
             except ValueError as error:
                 raise ValueError(f"`{name}`: {error}.") from error
             if self._is_repair and name in members and members[name] is None:
@@ -345,7 +297,7 @@ class RowReader:
     def _json_rows(self, lines: Iterable[str]) -> Iterator[Row]:
         for line, text in enumerate(lines, 1):
             if text.strip():
-                yield self._json_row(line, text)
+                yield self._json_row(line, text.removeprefix("\ufeff"))
 
     def _json_row(self, line: int, text: str) -> Row:
         try:
@@ -375,13 +327,16 @@ class RowReader:
         converted = (
             None if is_marked else {name: self._columns[name].from_json(json) for name, json in members.items()}
         )
-        return self._row(line, members, is_marked or self._is_unmarked_export(given), converted=converted)
+        return self._row(
+            line, members, is_marked or EXACT in given, self._has_validated_fields(given), converted=converted
+        )
 
     def _row(
         self,
         line: int,
         members: Mapping[str, bytes],
-        is_exported: bool,
+        is_exported: bool = False,
+        may_be_exported: bool = False,
         *,
         is_verbatim_csv: bool = False,
         converted: Mapping[str, bytes] | None = None,
@@ -395,7 +350,7 @@ class RowReader:
                     naive.append(name)
                     continue
                 try:
-                    data[name] = msgspec.Raw(in_zone(moment, self._notation.zone))
+                    data[name] = in_zone(moment, self._notation.zone)
                 except ValueError as error:
                     return Row(line, problem=f"`{name}`: {error}.")
         if self._columns is self._flat:
@@ -407,7 +362,8 @@ class RowReader:
             # Once a spreadsheet has saved the file, these cells are left out, and the row must stay the same row.
             if not (is_verbatim_csv and members[name] == self._columns[name].empty_default)
         ]
-        return _bounded(Row(line, msgspec.json.encode(data), b"\n".join(values), "", is_exported, tuple(naive)))
+        arguments, identity = msgspec.json.encode(data), b"\n".join(values)
+        return _bounded(Row(line, arguments, identity, "", is_exported, tuple(naive), is_exported or may_be_exported))
 
 
 def _bounded(row: Row) -> Row:
@@ -421,10 +377,3 @@ def _bounded(row: Row) -> Row:
 @lru_cache(maxsize=1_024)
 def _plain(name: str) -> str:
     return "".join(filter(str.isalnum, name.casefold())) or name
-
-
-def _cells(line: str, delimiter: str) -> list[str]:
-    try:
-        return [cell.strip() for cell in next(csv.reader([line], delimiter=delimiter, skipinitialspace=True), [])]
-    except csv.Error:
-        return []

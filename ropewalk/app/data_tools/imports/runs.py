@@ -1,27 +1,57 @@
-"""Whether a file continues the last run under its name, and which of its rows that has imported.
+"""Whether a file continues an earlier run, and which of its rows that has imported.
 
-    the same file; refused rows mended or removed; rows appended        it continues
-    no row that the app remembers under this name                       it is new
-    anything else                                                       the user decides
+    the same file within a day; refused rows mended or removed; rows appended       it continues
+    no row of the last file with this name, and no copy of a file with another      it is new
+    anything else                                                                   the user decides
 
-A row's key is made of the import's name, its values, and how many equal rows precede it.
+A row's key is made of the import's name, its values, and how many equal rows precede it. The app remembers keys as
+long as request ids. After that, the checksums and the sample in a run's record recognize its rows.
 
-Promise:    after a recorded run, no row is skipped for being in another file, unless the user has asked for that.
+Promise:    no file is applied twice, and no row is skipped for being in another file, unless the user asks for that.
 Checked by: tests/app/test_import_runs.py
 """
 
 import secrets
+from array import array
 from collections.abc import Callable, Iterable, Sequence
 from enum import Enum, auto
-from typing import Final
+from heapq import nsmallest
+from itertools import compress, islice
+from math import inf
+from typing import Final, Protocol
 
-from ropewalk.app.state_machine.execution.import_messages import REFUSED_MAX, ImportRecord
+from ropewalk.app.state_machine.execution.import_messages import (
+    KEYS_MAX,
+    REFUSED_MAX,
+    SAMPLE_ROWS,
+    EarlierRun,
+    ImportRecord,
+    ImportReply,
+)
 from ropewalk.core.codec import checksum
 from ropewalk.errors import Rejected
 
 _MODULUS: Final = 2**127 - 1
+_SAMPLE_SHIFT: Final = 80
+"""A sample has the first 48 bits of each checksum, which JSON keeps exactly."""
+
 _RECENT_S: Final = 3_600
 """If the app remembers no row of a run this recent, it has imported none."""
+
+_COPY_SHARE: Final = 0.9
+"""A file with this share of another's imported rows counts as an edited copy."""
+
+_UNKNOWN, _NO, _YES = range(3)
+_CHOICE: Final = "Use --again to import all rows, or --resume to skip those. Nothing was sent."
+
+
+class Keys(Protocol):
+    """The keys of a file's rows within a scope. An unreadable row's is empty."""
+
+    scope: bytes
+
+    def __len__(self) -> int: ...
+    def __getitem__(self, place: int) -> str: ...
 
 
 class Intent(Enum):
@@ -33,21 +63,45 @@ class Intent(Enum):
     AGAIN = auto()
 
 
-class ImportRun:
-    """One run over a file whose rows have these `keys`. An unreadable row's is empty.
+def run_after(
+    last: ImportReply,
+    keys_within: Callable[[bytes], Keys],
+    scope: bytes,
+    find: Callable[[list[str]], set[str]],
+    intent: Intent,
+) -> "ImportRun":
+    """Return the run that follows the app's records of a file. Raises Rejected if the user must decide."""
+    named = last.record or ImportRecord()
+    run = ImportRun(keys_within(bytes.fromhex(named.scope) or scope), find)
+    for other in () if intent is Intent.AGAIN else last.others:
+        # A file that continues its own name's run has nothing to do with others that begin or end alike.
+        if (other.record.time_ns, other.record.order) == (named.time_ns, named.order) or (
+            other.place and run.has_most_of(named)
+        ):
+            continue
+        copy = ImportRun(keys_within(bytes.fromhex(other.record.scope)), find)
+        if other.record.rows > len(other.record.refused) and (not other.place or copy.has_most_of(other.record)):
+            copy.follow_copy(other, intent)
+            return copy
+    run.follow(named, last.age_s, intent)
+    return run
 
-    `find` returns the keys that the app remembers. `done` has the places of rows that need not be sent.
+
+class ImportRun:
+    """One run over a file whose rows have these `keys`.
+
+    `find` returns the keys that the app remembers. `is_done` is 1 at the places of rows that need not be sent.
     """
 
-    def __init__(self, keys: Sequence[str], find: Callable[[Iterable[str]], set[str]]) -> None:
-        self._keys, self._find, self._record = keys, find, ImportRecord(rows=len(keys))
-        self._content, self._order = self._sums(range(len(keys)))
+    def __init__(self, keys: Keys, find: Callable[[list[str]], set[str]]) -> None:
+        self._keys, self._find, self._places = keys, find, range(len(keys))
+        self._record = ImportRecord(rows=len(keys), scope=keys.scope.hex())
+        self._samples = array("Q")
+        self._content, self._order = self._sums(self._places, self._samples.append)
         self._lists_all_refused = True
-        self.done: set[int] = set()
-        self._was_imported: list[bool | None] = [None if key else False for key in keys]
-        self.notice = ""
-        self.repeats_last = False
-        """True if this run applies the rows of a finished one again, without `--again`."""
+        self._is_accepted = bytearray(b"\1") * len(keys)
+        self._was_imported = bytearray(len(keys))
+        self.is_done = bytearray(len(keys))
         self.needs_last_record = False
         """True if only the last record tells which rows are done, so that it must stay until this run ends."""
 
@@ -55,77 +109,92 @@ class ImportRun:
         """Return the key to send with a row."""
         return self._keys[place] + self._record.salt
 
-    def imported_among(self, places: Sequence[int]) -> list[int]:
-        """Return the places of the rows that the app remembered when this run first asked."""
-        unknown = [each for each in places if self._was_imported[each] is None]
-        remembered = self._find(map(self.key_at, unknown))
-        for place in unknown:
-            self._was_imported[place] = self.key_at(place) in remembered
-        return [each for each in places if self._was_imported[each]]
+    def was_imported(self, place: int) -> bool:
+        """Return True if `imported_among` has found a row."""
+        return self._was_imported[place] == _YES
 
-    def follow(self, last: ImportRecord | None, age_s: float, intent: Intent) -> None:
+    def imported_among(self, places: Sequence[int]) -> Sequence[int]:
+        """Return the places of the rows that the app remembered when this run first asked."""
+        unknown = (each for each in places if self._was_imported[each] == _UNKNOWN and self._keys[each])
+        while page := {self.key_at(each): each for each in islice(unknown, KEYS_MAX)}:
+            remembered = self._find([*page])
+            for key, place in page.items():
+                self._was_imported[place] = _YES if key in remembered else _NO
+        return array("I", filter(self.was_imported, places))
+
+    def has_most_of(self, record: ImportRecord) -> bool:
+        """Return True if this file has nearly all rows that a run has imported."""
+        return len(self._sampled(record.sample)) >= max(1, _COPY_SHARE * len(record.sample))
+
+    def follow(self, last: ImportRecord, age_s: float, intent: Intent) -> None:
         """Relate this run to the last. Raises Rejected if the user must decide."""
-        last, count = last or ImportRecord(), len(self._keys)
-        expected = sorted({*range(min(last.rows, count))} - {*last.refused})
+        count, refused = len(self._keys), {*last.refused}
+        expected = array("I", (each for each in range(min(last.rows, count)) if each not in refused))
         is_same = f"{self._sums(expected)[1]:x}" == last.order
         # An interrupted run with --again goes on when its command is repeated.
         if intent is Intent.AGAIN and not (is_same and last.salt and not last.has_ended and count == last.rows):
             self._record.salt = f".{secrets.token_hex(8)}"
-            self._was_imported = [False] * count
+            self._was_imported = bytearray([_NO]) * count
             return
         self._record.salt, self._record.last_key = last.salt, last.last_key
         if is_same:
             self._continue(last, expected, age_s, intent)
-            others = sorted({*range(count)} - {*expected})
-            self._ask(self.imported_among(others) if intent is Intent.UNKNOWN and not self.needs_last_record else [])
-        elif last.rows:
-            repeated = self.imported_among(range(count)) if intent is Intent.UNKNOWN else []
-            if not (last.refused and f"{self._sums(repeated)[0]:x}" == last.content):
-                self._ask(repeated)
-            is_mended = last.refused and last.last_key and last.last_key.removesuffix(last.salt) in self._keys
-            if is_mended and not self._find([last.last_key]):
-                raise _forgotten("Correct the refused rows without adding or removing lines")
-        elif intent is Intent.UNKNOWN:
-            self._follow_unrecorded()
-
-    def _follow_unrecorded(self) -> None:
-        """Continue a run of release 0.4.0 or earlier, which left no record, only if it had this file's first rows."""
-        readable = [place for place, key in enumerate(self._keys) if key]
-        repeated = self.imported_among(readable)
-        if repeated != readable[: len(repeated)]:
+            if intent is Intent.UNKNOWN and not self.needs_last_record:
+                self._ask(self.imported_among([each for each in refused if each < count]))
+                self._ask(self.imported_among(range(last.rows, count)))
+            return
+        repeated = self.imported_among(self._places) if intent is Intent.UNKNOWN else ()
+        if not (last.refused and f"{self._sums(repeated)[0]:x}" == last.content):
             self._ask(repeated)
-        elif 0 < len(repeated) < len(readable):
-            self.notice = (
-                f"An earlier release has imported the first {len(repeated):,} rows under this name, so they are "
-                "skipped. If that was another file, import those rows with a new --name."
-            )
+        self._follow_forgotten(last, age_s, intent)
 
-    def _continue(self, last: ImportRecord, expected: list[int], age_s: float, intent: Intent) -> None:
+    def follow_copy(self, other: EarlierRun, intent: Intent) -> None:
+        """Continue another run that had this file's rows. Raises Rejected without --resume."""
+        if intent is not Intent.RESUME:
+            rows = "nearly all of whose rows are in this one" if other.place else "with the same rows"
+            raise Rejected(f"A file {rows} was imported {_ago(other.age_s)}. {_CHOICE}")
+        # Another caller's keys are never found, so finding none proves nothing.
+        self.follow(other.record, inf, intent)
+
+    def _continue(self, last: ImportRecord, expected: Sequence[int], age_s: float, intent: Intent) -> None:
+        if not expected:
+            return
+        is_remembered = bool(self.imported_among(expected[:1]))
         if not last.has_ended:
-            if (
-                expected
-                and age_s > _RECENT_S
-                and intent is not Intent.AGAIN
-                and not self.imported_among(expected[:1])
-            ):
-                raise _forgotten("Remove the rows that were imported")
+            if age_s > _RECENT_S and intent is not Intent.AGAIN and not is_remembered:
+                raise _forgotten()
         elif last.refused or intent is Intent.RESUME or self._find([last.last_key]):
-            self.done = {each for each in expected if self._keys[each]}
-            self.needs_last_record = bool(expected) and not self.imported_among(expected[:1])
-        elif expected:
-            self.repeats_last = True
-            age = f"{age_s / 86_400:.0f} days" if age_s >= 2 * 86_400 else f"{age_s / 3_600:.0f} h"
-            self.notice = (
-                f"A run has imported {len(expected):,} of these rows {age} ago, so this is a new import, which "
-                "applies them again. With --resume they would be skipped."
-            )
+            for place in expected:
+                self.is_done[place] = bool(self._keys[place])
+            self.needs_last_record = not is_remembered
+        else:
+            raise Rejected(f"A run has imported {len(expected):,} of these rows {_ago(age_s)}. {_CHOICE}")
+
+    def _follow_forgotten(self, last: ImportRecord, age_s: float, intent: Intent) -> None:
+        """Look for rows of another file with this name whose request ids have expired."""
+        if not last.has_ended and age_s <= _RECENT_S:
+            return
+        sampled = self._sampled(last.sample or [_number_of(last.last_key.removesuffix(last.salt)) >> _SAMPLE_SHIFT])
+        if len(self.imported_among(sampled)) == len(sampled):
+            return
+        if not (last.has_ended and 0 < len(last.sample) < SAMPLE_ROWS):
+            raise _forgotten()
+        # The sample has all rows of a small file.
+        if intent is not Intent.RESUME:
+            self._ask(sampled)
+        for place in sampled:
+            self.is_done[place] = True
+        self.needs_last_record = True
+
+    def _sampled(self, sample: Iterable[int]) -> list[int]:
+        places = compress(self._places, map({*sample}.__contains__, self._samples))
+        return [each for each in places if self._keys[each]]
 
     def _ask(self, repeated: Sequence[int]) -> None:
         if repeated:
             raise Rejected(
-                f"Another file with this name had {len(repeated):,} of these {len(self._keys):,} rows. Use --again "
-                "to import all rows, or --resume to skip those. Nothing was sent. Both apply a row again if "
-                "you have edited it since its import, so remove such rows first."
+                f"Another file with this name had {len(repeated):,} of these {len(self._keys):,} rows. {_CHOICE} "
+                "Both apply a row again if you have edited it since its import, so remove such rows first."
             )
 
     def note_imported(self, key: str, *, is_repeat: bool) -> None:
@@ -136,30 +205,41 @@ class ImportRun:
     def note_refused(self, place: int) -> None:
         """Note a refused row."""
         content, order = self._sums([place])
-        self._content = (self._content - content) % _MODULUS
+        self._content, self._is_accepted[place] = (self._content - content) % _MODULUS, False
         self._lists_all_refused = len(self._record.refused) < REFUSED_MAX
         if self._lists_all_refused:
             self._order = (self._order - order) % _MODULUS
             self._record.refused.append(place)
 
     def record(self, *, has_ended: bool) -> ImportRecord:
-        """Return the record to save."""
-        record = self._record
+        """Return the record to save. Until the run has ended, its sample is the first row that is sent."""
+        record, accepted = self._record, compress(self._samples, self._is_accepted)
         record.content, record.order = f"{self._content:x}", f"{self._order:x}"
         record.has_ended = has_ended and self._lists_all_refused
+        record.sample = nsmallest(SAMPLE_ROWS, accepted) if has_ended else [*islice(accepted, 1)]
         return record
 
-    def _sums(self, places: Iterable[int]) -> tuple[int, int]:
+    def _sums(self, places: Iterable[int], note: Callable[[int], None] = lambda _: None) -> tuple[int, int]:
         """Return the checksums of some rows. They are sums, so that a refused row can be taken out."""
         content = order = 0
         for place in places:
-            content += (number := int.from_bytes(checksum(self._keys[place].encode())))
+            content += (number := _number_of(self._keys[place]))
             order += number * (place + 1)
+            note(number >> _SAMPLE_SHIFT)
         return content % _MODULUS, order % _MODULUS
 
 
-def _forgotten(advice: str) -> Rejected:
+def _number_of(key: str) -> int:
+    return int.from_bytes(checksum(key.encode()))
+
+
+def _ago(age_s: float) -> str:
+    count, unit = (age_s / 86_400, "days") if age_s >= 2 * 86_400 else (age_s / 3_600, "hours")
+    return f"{count:.0f} {unit} ago" if count >= 2 else "within the last two hours"
+
+
+def _forgotten() -> Rejected:
     return Rejected(
-        "An unfinished run may have imported some of these rows, and the app no longer remembers which. "
-        f"{advice}, or use --again to import all. Nothing was sent."
+        "An earlier run has imported some of these rows, or may have, and the app no longer remembers which. Remove "
+        "them, or correct refused rows without moving lines, or use --again to import all. Nothing was sent."
     )

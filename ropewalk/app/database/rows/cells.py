@@ -2,7 +2,7 @@
 
     "1.234,50"  "1,234.50"  "1 234.5"       1234.5
     "1,234"  "01/02/2026"                   ambiguous: refused, unless an option or the rest of the column decides
-    "'00123"                                the text 00123
+    "'00123"                                the text 00123, if the file comes from an export
 
 The app validates the value. This module only undoes what spreadsheets and locales do to it.
 
@@ -21,8 +21,10 @@ from typing import Any, Final, Literal, NamedTuple
 import msgspec
 
 from ropewalk.app.database.rows.postgres_cells import iso_duration, parse_array
-from ropewalk.core.spreadsheet_cells import ERRORS, FALSE, SHORTENED, TRUE, unmarked
 from ropewalk.errors import abridged
+from ropewalk.text.dates import date_orders, iso_moment
+from ropewalk.text.numbers import AmbiguousNumber, decimal_marks, parse_number
+from ropewalk.text.spreadsheet_cells import ERRORS, FALSE, SHORTENED, TRUE, unmarked
 
 Dialect = Literal["spreadsheet", "postgresql", "export"]
 
@@ -35,27 +37,12 @@ EXPORT_LINE_END: Final = "\t\n"
 ABSENT: Final = "$absent"
 """The member of `EXACT` that lists the fields that a row doesn't have."""
 
-_ALIKE: Final = str.maketrans({"\u00a0": " ", "\u202f": " ", "\u2009": " ", "\u2019": "'", "\u2212": "-"})
 _ROUNDED: Final = re.compile(r"-?[1-9][.,][0-9]{4,5}E\+[1-9][0-9]")
 """A spreadsheet's general format keeps six digits of a long number. A decimal with fewer is probably exact."""
 
-_AMBIGUOUS: Final = re.compile(r"[1-9][0-9]{0,2}([.,])[0-9]{3}")
-_NUMBERS: Final = {
-    mark: re.compile(
-        rf"([0-9]*|[1-9][0-9]{{0,2}}([{other}' ])(?:[0-9]{{2,3}}\2)*[0-9]{{3}})(?:[{mark}]([0-9]*))?"
-        r"([eE][+-]?[0-9]{1,3})?"
-    )
-    for mark, other in (".,", ",.")
-}
-_NUMBER_CHARS_MAX: Final = 200
+_CLOSING_QUOTE: Final = re.compile(r"'(?!\w)")
 _DIFFER_IN_SQL: Final = frozenset(("boolean", "duration", "array", "object", "decimal"))
 _SECONDS: Final = re.compile(r"-?[0-9]{1,14}(?:\.[0-9]+)?")
-_MOMENT: Final = re.compile(
-    r"([0-9]{1,4})([-/.])([0-9]{1,2})\2([0-9]{1,4})"
-    r"(?:,?[T ]+([0-9]{1,2}):([0-9]{2})(?::([0-9]{2})([.,][0-9]+)?)?"
-    r" ?([AP]M)? ?(Z|UTC|[+-][0-9]{2}(?::?[0-9]{2})?)?)?",
-    re.IGNORECASE,
-)
 
 
 class Clue(Enum):
@@ -68,6 +55,7 @@ class Clue(Enum):
     NOT_JSON = auto()
     QUOTED_EMPTY = auto()
     PADDED = auto()
+    MARKED = auto()
     BARE_EMPTY = auto()
     DECIMAL_POINT = "."
     DECIMAL_COMMA = ","
@@ -76,7 +64,10 @@ class Clue(Enum):
 
 
 class Notation(NamedTuple):
-    """How a column writes its values, as far as the user's options and `csv_survey` have decided it."""
+    """How a column writes its values, as far as the user's options and `csv_survey` have decided it.
+
+    `marks` says what to do with an apostrophe that an export may have put before a text.
+    """
 
     decimal_mark: str | None = None
     date_order: str | None = None
@@ -86,6 +77,7 @@ class Notation(NamedTuple):
     has_months_first: bool = False
     is_json: bool = False
     zone: tzinfo | None = None
+    marks: Literal["keep", "remove", "refuse"] = "keep"
 
 
 class Column:
@@ -109,6 +101,7 @@ class Column:
             "number" if kinds == {"number", "integer"} else "string" if "string" in kinds else min(kinds or [""])
         )
         self.is_text = self._kind in ("string", "base64", "binary")
+        self.is_whole = self._kind == "integer"
         self.is_moment = self._kind == "date-time"
         self._is_open = self._is_any or (len(kinds) > 1 and kinds != {"number", "integer"})
         self._is_open |= len(set(map(type, self._words))) > 1
@@ -123,16 +116,15 @@ class Column:
         if self._is_any:
             return None if json_in(cell) else Clue.NOT_JSON
         match self._kind:
-            case "integer" | "number" | "decimal" if not cell.isdigit() and len(cell) <= _NUMBER_CHARS_MAX:
-                digits = unmarked(cell).translate(_ALIKE).lstrip("+-")
-                if _AMBIGUOUS.fullmatch(digits):
-                    return Clue.AMBIGUOUS if "," in digits else Clue.AMBIGUOUS_POINT
-                marks = [mark for mark, pattern in _NUMBERS.items() if pattern.fullmatch(digits)]
-                return Clue(marks[0]) if len(marks) == 1 and digits.strip(".,") else None
-            case "date" | "date-time":
-                if (match := _MOMENT.fullmatch(unmarked(cell).translate(_ALIKE))) and len(match[4]) == len("2026"):
-                    days = int(match[1]) > 12, int(match[3]) > 12
-                    return {(True, False): Clue.DAY_FIRST, (False, True): Clue.MONTH_FIRST}.get(days, Clue.AMBIGUOUS)
+            case "integer" | "number" | "decimal" if not cell.isdigit():
+                if len(marks := decimal_marks(unmarked(cell))) == 1:
+                    return Clue(marks)
+                if marks and cell[-4:-3] in (".", ","):
+                    return Clue.AMBIGUOUS if "," in cell else Clue.AMBIGUOUS_POINT
+            case "date" | "date-time" if orders := date_orders(unmarked(cell)):
+                return Clue(orders[0]) if len(orders) == 1 else Clue.AMBIGUOUS
+            case "string" if _may_be_marked(cell):
+                return Clue.MARKED
             case "boolean":
                 return Clue.POSTGRESQL if cell in ("t", "f") else Clue.NOT_POSTGRESQL
             case "array" | "base64" | "binary" if cell.startswith("{" if self._kind == "array" else "\\x"):
@@ -143,9 +135,7 @@ class Column:
         """Return True if a cell has another value in PostgreSQL's CSV than in a spreadsheet's."""
         if self._is_any and (json_in(cell) if cell else not self._defaults_to_none):
             return True
-        if not cell:
-            return self._is_nullable and not self.is_required and not self._defaults_to_none
-        return self.is_text and unmarked(cell) != cell
+        return not cell and self._is_nullable and not self.is_required and not self._defaults_to_none
 
     def json_of(self, cell: str, notation: Notation, *, is_quoted: bool = False) -> bytes | None:
         """Return a cell as JSON, or None to leave the argument out. Raises ValueError with what to do."""
@@ -155,6 +145,14 @@ class Column:
             return b"null" if self._is_nullable or self._is_any else None
         cell = cell.strip()
         text = unmarked(cell)
+        if text != cell and self.is_text:
+            if notation.marks == "keep" or not _may_be_marked(cell):
+                text = cell
+            elif notation.marks == "refuse":
+                raise ValueError(
+                    f"an export may have added the apostrophe of {abridged(cell)}. Use --dialect spreadsheet to "
+                    "remove it, or --dialect postgresql to keep it"
+                )
         if not text:
             if not self.is_required:
                 return None
@@ -298,13 +296,6 @@ def naive_moment(json: bytes) -> datetime | None:
     return None
 
 
-def in_zone(moment: datetime, zone: tzinfo) -> bytes:
-    """Return a local time as JSON with its offset. Raises ValueError if the clocks skip or repeat it."""
-    if zone.utcoffset(moment) != zone.utcoffset(moment.replace(fold=1)):
-        raise ValueError(f"{moment} is skipped or repeated when the clocks change in {zone}. Add its offset")
-    return msgspec.json.encode(moment.replace(tzinfo=zone))
-
-
 def json_in(text: str) -> bytes | None:
     """Return a text as compact JSON, or None if it is not JSON."""
     with suppress(ValueError, RecursionError):
@@ -337,39 +328,29 @@ def _kind(schema: Mapping[str, Any]) -> str:
     return str(schema.get("type", "string"))
 
 
+def _may_be_marked(cell: str) -> bool:
+    """Return True if a cell begins with an apostrophe as in an export, and not with a word in quotes."""
+    return cell.startswith("'") and unmarked(cell) != cell and not _CLOSING_QUOTE.search(cell.lstrip("'"))
+
+
 def _number(text: str, notation: Notation, *, is_whole: bool = False) -> Decimal:
-    plain = text.translate(_ALIKE)
-    digits = plain[1:] if plain.startswith(("+", "-")) else plain
-    unclear = None if notation.decimal_mark else _AMBIGUOUS.fullmatch(digits)
-    # A file that has commas between its cells has points in its numbers.
-    if unclear and (is_whole or unclear[1] != "." or notation.delimiter != "," or notation.has_decimal_commas):
-        both = f"{digits.replace(unclear[1], '')} or {digits.replace(',', '.')}"
-        raise ValueError(f"{text!r} may mean {both}. Use --decimal-mark . or --decimal-mark ,")
-    for mark in (notation.decimal_mark or ".,") if len(digits) <= _NUMBER_CHARS_MAX else "":
-        if (found := _NUMBERS[mark].fullmatch(digits)) and (found[1] or found[3]):
-            whole, _, fraction, exponent = found.groups("")
-            return Decimal(f"{'-' * plain.startswith('-')}{re.sub('[^0-9]', '', whole)}.{fraction}{exponent}")
-    raise ValueError(f"{abridged(text)} is not a number. Write one like 1234{notation.decimal_mark or '.'}5")
+    try:
+        return parse_number(text, notation.decimal_mark)
+    except AmbiguousNumber as both:
+        # A file that has commas between its cells has points in its numbers.
+        if is_whole or both.mark != "." or notation.delimiter != "," or notation.has_decimal_commas:
+            raise ValueError(f"{both}. Use --decimal-mark . or --decimal-mark ,") from None
+        return both.fraction
+    except ValueError as error:
+        raise ValueError(f"{error}. Write one like 1234{notation.decimal_mark or '.'}5") from None
 
 
 def _moment(text: str, notation: Notation, *, has_time: bool) -> str:
     """Return a date, or a date and a time, in RFC 3339's form."""
-    advice = f"Write it like 2026-01-31{'T09:30:00Z' if has_time else ''}"
-    found = _MOMENT.fullmatch(text.translate(_ALIKE))
-    if found is None or len("2026") not in (len(found[1]), len(found[4])):
-        raise ValueError(f"{abridged(text)} is not a date in numbers, with a year of four digits. {advice}")
-    year, separator, month, day, hour, minute, second, fraction, half, zone = found.groups("")
-    if len(year) != len("2026"):
-        order = notation.date_order or ("dmy" if separator == "." and not notation.has_months_first else None)
-        # The column has no clear date, or has clear ones in both orders.
-        if order is None:
-            raise ValueError(f"{text!r} may begin with the day or the month. Use --date-order dmy or mdy")
-        year, month, day = (day, month, year) if order == "dmy" else (day, year, month)
-    hours = int(hour) % 12 + 12 * (half.upper() == "PM") if half else int(hour or 0)
-    date, clock = f"{year}-{month:0>2}-{day:0>2}", f"{hours:02}:{minute:0>2}:{second:0>2}{fraction.replace(',', '.')}"
-    if not has_time:
-        if clock.strip("0:."):
-            raise ValueError(f"{text!r} has a time of day, but only a date is wanted. {advice}")
-        return date
-    offset = f"{zone[:3]}:{zone[3:].lstrip(':') or '00'}" if zone.startswith(("+", "-")) else zone and "Z"
-    return f"{date}T{clock}{offset}"
+    moment = iso_moment(text, notation.date_order, dotted_order=None if notation.has_months_first else "dmy")
+    if has_time:
+        return moment
+    date, _, clock = moment.partition("T")
+    if re.match(r"[0:.]*[1-9]", clock):
+        raise ValueError(f"{text!r} has a time of day, but only a date is wanted. Write it like 2026-01-31")
+    return date

@@ -10,6 +10,9 @@ REFUSED_MAX: Final = 10_000
 KEYS_MAX: Final = 1_000
 """Keys in one question, and rows in one cycle."""
 
+SAMPLE_ROWS: Final = 200
+"""Imported rows that a record recognizes after their request ids have expired."""
+
 _Text = Annotated[str, msgspec.Meta(max_length=100)]
 
 
@@ -17,7 +20,8 @@ class ImportRecord(msgspec.Struct):
     """The last run under one name. Its rows' keys end with `salt`. It is stored, and has no row's values.
 
     `content` and `order` are checksums of the file's `rows` that are not `refused`: without and with their places.
-    Once it `has_ended`, all those are imported, and `last_key` is the newest.
+    Once it `has_ended`, all those are imported, and `last_key` is the newest. `sample` has the smallest checksums of
+    their keys, and `scope` begins each key's own checksum. Records of release 0.9.0 have neither.
     """
 
     salt: _Text = ""
@@ -28,21 +32,37 @@ class ImportRecord(msgspec.Struct):
     has_ended: bool = False
     last_key: _Text = ""
     time_ns: int = 0
+    scope: _Text = ""
+    sample: Annotated[list[int], msgspec.Meta(max_length=SAMPLE_ROWS)] = []
+
+
+class EarlierRun(msgspec.Struct, frozen=True):
+    """A record that was found under the alias at `place`."""
+
+    place: int
+    record: ImportRecord
+    age_s: float
+
+
+_Aliases = Annotated[list[_Text], msgspec.Meta(max_length=3)]
+"""Checksums by which any caller finds a file under any name: of all its rows, its first row, and its last."""
 
 
 class ReadRecord(msgspec.Struct, frozen=True, tag="read"):
-    """A request for the record under a name, and for the facts about a command's tables."""
+    """A request for the records under a name and its aliases, and for the facts about a command's tables."""
 
     command: str
     name: str
+    aliases: _Aliases = []
 
 
 class SaveRecord(msgspec.Struct, frozen=True, tag="save"):
-    """A request to replace the record under a name."""
+    """A request to replace the records under a name and its aliases."""
 
     command: str
     name: str
     record: ImportRecord
+    aliases: _Aliases = []
 
 
 class FindImported(msgspec.Struct, frozen=True, tag="find"):
@@ -72,6 +92,7 @@ class ImportReply(msgspec.Struct, omit_defaults=True):
 
     record: ImportRecord | None = None
     age_s: float = 0.0
+    others: list[EarlierRun] = []
     aware_fields: list[str] = []
     self_references: list[SelfReference] = []
     imported: list[str] = []

@@ -1,6 +1,8 @@
 """The built-in command of imports. It keeps their records, and runs the commands of rows that refer to each other.
 
-    ji  checksum of caller, command and name        an `ImportRecord`
+    ji  checksum of caller, command and name        an `ImportRecord`, which expires
+    ji  checksum of command and first or last row   the same
+    jf  checksum of command and all rows            the same without its sample, which stays
 
 Checked by: tests/app/test_import_runs.py
 """
@@ -19,6 +21,7 @@ from ropewalk.app.database.transactions.references import DeferringTransaction, 
 from ropewalk.app.database.transactions.transaction import CURRENT, Transaction
 from ropewalk.app.errors import Refuse
 from ropewalk.app.state_machine.execution.import_messages import (
+    EarlierRun,
     ImportCycle,
     ImportRecord,
     ImportReply,
@@ -28,10 +31,12 @@ from ropewalk.app.state_machine.execution.import_messages import (
 )
 from ropewalk.app.state_machine.repairs.field_changes import aware_fields
 from ropewalk.app.state_machine.repairs.savepoints import savepoint
+from ropewalk.core.codec import checksum
 
 IMPORT: Final = "ropewalk.import"
 
 _RECORDS: Final = JOURNAL + b"i"
+_FILES: Final = JOURNAL + b"f"
 _KEEP_NS: Final = IMPORT_RECORD_DAYS * 86_400 * 10**9
 _SWEPT_RECORDS: Final = 8
 """How many other records a save looks at, to delete those that have expired."""
@@ -50,6 +55,10 @@ def run_import(code: Registry, transaction: Transaction, json: bytes, _: bool) -
             if stored := store.get(_RECORDS + request.name.encode()):
                 reply.record = _RECORD.decode(stored)
                 reply.age_s = (transaction.time_ns - reply.record.time_ns) / 1e9
+            for place, key in enumerate(_alias_keys(request)):
+                if stored := store.get(key):
+                    record = _RECORD.decode(stored)
+                    reply.others.append(EarlierRun(place, record, (transaction.time_ns - record.time_ns) / 1e9))
             with savepoint(transaction, keeps=False) as reading:
                 _describe_tables(reading, command, reply)
         case SaveRecord():
@@ -58,13 +67,22 @@ def run_import(code: Registry, transaction: Transaction, json: bytes, _: bool) -
                 for other, stored in store.page(start, _RECORDS + END, limit=_SWEPT_RECORDS):
                     if _RECORD.decode(stored).time_ns + _KEEP_NS < transaction.time_ns:
                         store.update({other: b""})
-            store.update({key: msgspec.msgpack.encode(request.record)})
+            for each in key, *_alias_keys(request):
+                record = (
+                    msgspec.structs.replace(request.record, sample=[]) if each.startswith(_FILES) else request.record
+                )
+                store.update({each: msgspec.msgpack.encode(record)})
         case ImportCycle():
             for row in request.rows:
                 _run_deferring(transaction, command, bytes(row))
             for table in transaction.tables.values():
                 check_new_references(transaction, table)
     return msgspec.json.encode(reply)
+
+
+def _alias_keys(request: ReadRecord | SaveRecord) -> list[bytes]:
+    names = [checksum(b"alias\0", request.command.encode(), b"\0", each.encode()).hex() for each in request.aliases]
+    return [(_RECORDS if place else _FILES) + name.encode() for place, name in enumerate(names)]
 
 
 def _describe_tables(transaction: Transaction, command: Function[Any, Any], reply: ImportReply) -> None:

@@ -185,6 +185,17 @@ class RepairPlan:
             database.execute(f"UPDATE given SET fields = coalesce((SELECT again.fields {match}), fields)")
         database.execute("DELETE FROM again")
 
+    def skip_changed(self, etags: Iterable[bytes]) -> None:
+        """Skip the checked rows that no longer have one of the etags of an export."""
+        database = self._database
+        database.execute("CREATE TABLE exported (etag PRIMARY KEY) WITHOUT ROWID")
+        database.executemany("INSERT OR IGNORE INTO exported VALUES (?)", zip(etags))
+        database.execute(
+            "UPDATE given SET code = 'row_changed', detail = 'The row has changed since the export.' "
+            "WHERE coalesce(code, '') IN ('', 'exists') AND line IN (SELECT id FROM rows WHERE etag NOT IN exported)"
+        )
+        database.execute("DELETE FROM exported")
+
     def complete(self) -> Iterator[int]:
         """Find the cascades, and put all rows in order."""
         database, state = self._database, self.state

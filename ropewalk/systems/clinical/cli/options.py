@@ -11,9 +11,9 @@ import click
 import msgspec
 
 from ropewalk.cli import READ_ERRORS, CommandClient, client_options, read_error, say, source_of, stacked, unpacked
-from ropewalk.core import to_utf_8
 from ropewalk.systems.clinical.fhir.primitives import FORMATS
 from ropewalk.systems.clinical.messages import BEHIND_TAG, WHO, WHY
+from ropewalk.text import UnreadableText, decode
 
 FHIR: Final = "application/fhir+json"
 
@@ -123,8 +123,8 @@ def text_in(file: Path) -> bytes:
     """Read a file, decompress it, and convert it to UTF-8. Raises ClickException if that fails."""
     try:
         with source_of(file).open("rb") as stream:
-            return to_utf_8(unpacked(stream).read())
-    except READ_ERRORS as error:
+            return decode(unpacked(stream).read()).encode()
+    except (*READ_ERRORS, UnreadableText) as error:
         raise read_error(file, error) from error
 
 

@@ -2,7 +2,7 @@
 
     "1.234,50"  "1,234.50"  "$1 234.50"     123450 cents
     "1.234"                                 1234 or 1.23? It is refused, and the error shows both readings
-    "'00123"                                00123: the apostrophe marks it as text
+    "'00123"                                the SKU 00123: the apostrophe marks it as text
     "8.9E+12"                               a barcode that lost its digits: it is refused
 
 Checked by: tests/systems/commerce/catalogue/test_cells.py
@@ -12,18 +12,14 @@ import re
 from functools import lru_cache
 from typing import Final
 
-from ropewalk.core import spreadsheet_cells
 from ropewalk.systems.commerce.catalogue.limits import PRICE_MAX, SKU_CHARS_MAX
 from ropewalk.systems.commerce.currencies import USUAL_DECIMALS
 from ropewalk.systems.commerce.stock.limits import UNITS_MAX
+from ropewalk.text import AmbiguousNumber, parse_number, spreadsheet_cells
 
 _PLAIN_PRICE: Final = re.compile(r"[0-9]{1,9}\.[0-9]{2}")
 _SYMBOL: Final = r"(?:[A-Z]{3}|[A-Z]{0,2}[$€£¥₹₩₺₽₴₫₦₱฿₪]|kr\.?|zł|Kč|Fr\.)"
-_AMOUNT: Final = re.compile(rf"{_SYMBOL}?\s*(.*?)\s*{_SYMBOL}?")
-_GROUPED: Final = re.compile(r"([0-9]{1,3})(([.,' ])[0-9]{3}(?:\3[0-9]{3})*)([.,][0-9]+)?")
-_SIMPLE: Final = re.compile(r"([0-9]+)(?:[.,]([0-9]*))?|[.,]([0-9]+)")
-_ALIKE: Final = str.maketrans({"\u00a0": " ", "\u202f": " ", "\u2009": " ", "\u2019": "'", "\u2212": "-"})
-"""A translation of localized thousands separators, and the typographic minus sign, to ASCII."""
+_AMOUNT: Final = re.compile(rf"{_SYMBOL}?\s*([^eE]*?)\s*{_SYMBOL}?")
 
 _SHOWN_MAX: Final = 60
 
@@ -36,12 +32,6 @@ unmarked: Final = spreadsheet_cells.unmarked
 
 class BadCell(ValueError):
     """A cell that can't be read. The text says what is wrong and how to write it."""
-
-
-def text_of(cell: str) -> str:
-    """Return a cell's text, without surrounding whitespace or a text-marking apostrophe."""
-    text = cell.strip()
-    return unmarked(text) if text.startswith("'") else text
 
 
 def cents_of(text: str, decimals: int = USUAL_DECIMALS, thousands: str = "") -> int:
@@ -137,25 +127,24 @@ def _parts(text: str, example: str, places: int, separator: str) -> tuple[str, s
 
     The number has up to `places` decimal places. `separator` is the file's separator of thousands, if it is known.
     """
-    found = _AMOUNT.fullmatch(text.translate(_ALIKE)) if len(text) <= _SHOWN_MAX else None
-    number = found[1] if found else ""
-    if number.startswith(("-", "(")):
+    found = _AMOUNT.fullmatch(text.removeprefix("'")) if len(text) <= _SHOWN_MAX else None
+    digits = found[1] if found else ""
+    if digits.startswith(("-", "\u2212", "(")):
         raise BadCell(f"{quoted(text)} is less than 0. Write a number like {example}.")
-    if grouped := _GROUPED.fullmatch(number):
-        first, groups, mark, decimals = grouped.groups(default="")
-        thousands = first + "".join(filter(str.isdigit, groups))
-        if decimals[:1] != mark:
-            if len(groups) > 4 or decimals or mark in "' ":
-                return thousands, decimals[1:]
-            # A whole number such as 2,500 can't be two and a half, but 2,000 can be two.
-            if not places and first != "0" and (groups[1:] != "000" or mark == separator):
-                return thousands, ""
-            if first != "0" and not (places >= len(groups) - 1 and mark == "."):
-                meant = f"{quoted(text)} may mean {thousands} or {first}.{groups[1:]}"
-                raise BadCell(f"{meant}. Write a number like {example}, without a separator for thousands.")
-    if simple := _SIMPLE.fullmatch(number):
-        return simple[1] or "0", simple[2] or simple[3] or ""
-    raise BadCell(f"{quoted(text)} is not a number. Write one like {example}.")
+    try:
+        number = parse_number(digits)
+    except AmbiguousNumber as both:
+        # A whole number such as 2,500 can't be two and a half, but 2,000 can be two.
+        if not places and (both.whole % 1_000 or both.mark == separator):
+            number = both.whole
+        elif places >= len("000") and both.mark == ".":
+            number = both.fraction
+        else:
+            raise BadCell(f"{both}. Write a number like {example}, without a separator for thousands.") from None
+    except ValueError:
+        raise BadCell(f"{quoted(text)} is not a number. Write one like {example}.") from None
+    whole, _, part = f"{number:f}".partition(".")
+    return whole, part
 
 
 def quoted(text: str) -> str:

@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from enum import Enum
 from typing import Final, NamedTuple
 
-from ropewalk.systems.commerce.catalogue.cells import text_of
+from ropewalk.systems.commerce.catalogue.cells import unmarked
 from ropewalk.systems.commerce.catalogue.messages import OTHER
 
 
@@ -90,7 +90,7 @@ INVENTORY_ONLY: Final = frozenset({*ON_HAND, "location", "available", "available
 
 def plain_heading(heading: str) -> str:
     """Normalize a heading's case and spacing."""
-    return " ".join(text_of(heading).replace("_", " ").split()).casefold()
+    return " ".join(unmarked(heading.strip()).replace("_", " ").split()).casefold()
 
 
 _BY_HEADING: Final[Mapping[str, Column]] = {
@@ -100,7 +100,7 @@ _BY_HEADING: Final[Mapping[str, Column]] = {
 
 def column_of(heading: str) -> Column:
     """Return the column for a heading. An unknown heading becomes a custom variant column."""
-    own = text_of(heading)
+    own = unmarked(heading.strip())
     return _BY_HEADING.get(plain_heading(heading)) or Column(f"{OTHER}{own}", About.VARIANT, own)
 
 

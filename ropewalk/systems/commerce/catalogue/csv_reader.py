@@ -34,9 +34,10 @@ from ropewalk.systems.commerce.catalogue.cells import (
     sku_of,
     truth_of,
     units_of,
+    unmarked,
 )
 from ropewalk.systems.commerce.catalogue.columns import INVENTORY_ONLY, About, Column, column_of, plain_heading
-from ropewalk.systems.commerce.catalogue.csv_rows import BadRow, Table
+from ropewalk.systems.commerce.catalogue.csv_files import table_of, thousands_of
 from ropewalk.systems.commerce.catalogue.ignored import IgnoredCells
 from ropewalk.systems.commerce.catalogue.limits import (
     BATCH_BYTES,
@@ -44,6 +45,7 @@ from ropewalk.systems.commerce.catalogue.limits import (
     COLUMNS_MAX,
     ERRORS_MAX,
     ROW_BYTES_MAX,
+    ROW_LINES_MAX,
     SKU_CHARS_MAX,
     TITLE_CHARS_MAX,
     WAITING_BYTES,
@@ -58,8 +60,9 @@ from ropewalk.systems.commerce.catalogue.messages import (
     VariantRow,
     encoded,
 )
-from ropewalk.systems.commerce.catalogue.state import is_on_sale, options_of, variant_id
+from ropewalk.systems.commerce.catalogue.state import OPTION_VALUES, is_on_sale, options_of, variant_id
 from ropewalk.systems.commerce.currencies import USUAL_DECIMALS
+from ropewalk.text import CsvRow
 
 TRACKER: Final = "shopify"
 """The inventory tracker of a variant whose stock is counted."""
@@ -72,6 +75,12 @@ _SHOWN_MAX: Final = 60
 
 _ONLY_VARIANTS: Final = ("price", "barcode", "option1_value", "option2_value", "option3_value")
 """The columns whose values indicate that a row has a variant, and not just a picture."""
+
+_CODES: Final = frozenset({"handle", "sku", "barcode", "quantity", *OPTION_VALUES})
+"""The columns in which an apostrophe before a number is a mark, also outside the shop's own export."""
+
+_LINE_WORK: Final = 60
+"""The effort of reading a line, besides that for its bytes."""
 
 _SAME_KEPT: Final = 4_096
 _SAME_BYTES: Final = 2_000
@@ -135,17 +144,19 @@ class Reading:
     def __init__(self, lines: Iterator[str], decimals: int = USUAL_DECIMALS) -> None:
         self.errors: list[Error] = []
         self.unlisted = self.still_counted = 0
-        self._table = Table(lines)
-        columns = _columns(self._table.headings)
-        self.ignored = IgnoredCells(self._table.headings)
+        self._table = table_of(lines, kind="product CSV", needs="Price")
+        self._work = 0
+        columns = _columns(self._table.header)
+        self.ignored = IgnoredCells(self._table.header)
         implied = [name for name, column in ((DECIMALS, "price"), (UNTRACKED, "tracker")) if column in columns]
         self.names: Sequence[str] = [*columns, *implied]
-        thousands = self._table.thousands
+        thousands = thousands_of(self._table)
         self._minor_of = lru_cache(_SAME_KEPT)(partial(cents_of, decimals=decimals, thousands=thousands))
         self._units_of = lru_cache(_SAME_KEPT)(partial(units_of, thousands=thousands))
         self._example = price_text(35 * 10**decimals, decimals)
         self._is_own_export = {"variant_title", "tracker"} <= columns.keys()
         self._at = {name: index for name, (index, _) in columns.items()}
+        self._marked = [index for name, index in self._at.items() if self._is_own_export or name in _CODES]
         self._handle, self._title = self._place("handle"), self._place("title")
         self._pick_own = itemgetter(*map(self._place, ("sku", "price", "quantity", "barcode")))
         self._picture, self._alt = self._place("picture"), self._place("picture_alt")
@@ -175,7 +186,7 @@ class Reading:
 
     def _place(self, name: str) -> int:
         """Return a column's index in a row. A missing column maps to the blank cell appended to each row."""
-        return self._at.get(name, len(self._table.headings))
+        return self._at.get(name, len(self._table.header))
 
     def batches(self) -> Iterator[Batch]:
         """Yield all products in batches. A batch may be empty, to let the caller yield to other tasks."""
@@ -184,15 +195,15 @@ class Reading:
         for row in self._rows():
             if is_full and not self._completes_product(row, rows, size):
                 yield self._batch()
-                rows, size, work = 0, 0, self._table.work
+                rows, size, work = 0, 0, self._work
             if row is not None:
                 self._add(row)
                 size += row[2]
             rows += 1
-            is_full = rows >= BATCH_ROWS or size >= BATCH_BYTES or self._table.work - work >= BATCH_BYTES
+            is_full = rows >= BATCH_ROWS or size >= BATCH_BYTES or self._work - work >= BATCH_BYTES
             if is_full and row is None:
                 yield self._batch()
-                rows, size, work, is_full = 0, 0, self._table.work, False
+                rows, size, work, is_full = 0, 0, self._work, False
         yield self._batch()
         yield from self._withdrawals()
 
@@ -211,17 +222,19 @@ class Reading:
             self.unlisted += 1
             return
         index = self._at.get(name)
-        self.errors.append(Error(line, name if index is None else self._table.headings[index], message))
+        self.errors.append(Error(line, name if index is None else self._table.header[index], message))
 
     def _rows(self) -> Iterator[_Row | None]:
         """Yield rows in processing order, and None for each row that is invalid or deferred."""
-        table, size, names_size = self._table, self._table.size, sum(map(len, self.names))
+        names_size = sum(map(len, self.names))
         waiting: list[_Row] = []
         waiting_bytes = 0
-        for line, texts in table.rows():
-            before, size = size, table.size
-            row_size = size - before + names_size
-            row = self._row(line, texts, row_size)
+        for given in self._table.rows(lines_max=ROW_LINES_MAX):
+            text = given.text
+            size = len(text) if text.isascii() else len(text.encode())
+            self._work += size + _LINE_WORK * (text.count("\n") or 1)
+            row_size = size + names_size
+            row = self._row(given, row_size)
             if row is None or row[1][self._title] or row[3] in self._seen or "title" not in self._at:
                 yield row
                 continue
@@ -233,25 +246,20 @@ class Reading:
                 waiting, waiting_bytes = [], 0
         yield from sorted(waiting, key=itemgetter(3))
 
-    def _row(self, line: int, texts: list[str] | BadRow, size: int) -> _Row | None:
+    def _row(self, given: CsvRow, size: int) -> _Row | None:
         """Return a row with a blank cell appended, or None if it is blank or can't be imported."""
-        headings, width = self._table.headings, len(self._table.headings)
-        if isinstance(texts, BadRow):
-            self._note(line, "", texts.message)
-            self._flaw(texts.cells[self._handle] if self._handle < len(texts.cells) else "")
+        line, texts = given.line, given.cells
+        if given.problem:
+            self._note(line, "", given.problem)
+            self._flaw(unmarked(texts[self._handle]) if self._handle < len(texts) and "handle" in self._at else "")
             return None
-        if len(texts) != width:
-            if any(texts[width:]):
-                why = f"The row has {len(texts)} cells, and there are {width} headings."
-                self._note(line, "", f"{why} Put each text with separators in quotes.")
-                self._flaw(texts[self._handle])
-                return None
-            texts = [*texts[:width], *[""] * (width - len(texts))]
+        if not texts:
+            return None
+        for index in self._marked if "'" in given.text else ():
+            texts[index] = unmarked(texts[index])
         texts.append("")
         handle = texts[self._handle]
         if not handle or handle != self._before:
-            if not any(texts) or texts[:width] == headings:
-                return None
             handle = self._before = self._handle_of(line, texts)
             if not handle:
                 return None

@@ -17,7 +17,16 @@ import msgspec
 from starlette.requests import Request as HttpRequest
 from starlette.responses import Response, StreamingResponse
 
-from ropewalk.http import CallOptions, deadline_s_of, json_response, level_of, query_of, receive_upload, request_id_of
+from ropewalk.http import (
+    CallOptions,
+    charset_of,
+    deadline_s_of,
+    json_response,
+    level_of,
+    query_of,
+    receive_upload,
+    request_id_of,
+)
 from ropewalk.runtime import BYTES, JSON, LEVEL_PARAMETERS, WRITE_PARAMETERS, Operation, Parameter, ServiceHandle
 from ropewalk.storage import ReadLevel
 from ropewalk.systems.commerce.catalogue import service as catalogue
@@ -141,7 +150,7 @@ async def _import(node: ServiceHandle, http: HttpRequest) -> Response:
     options = query_of(http, _FileOptions)
     async with receive_upload(http, bytes_max=FILE_BYTES_MAX, part_bytes=_PART_BYTES) as upload:
         upload.kept.seek(0)
-        imported = await import_file(node, upload.kept, terms, dry_run=options.dry_run)
+        imported = await import_file(node, upload.kept, terms, dry_run=options.dry_run, encoding=charset_of(http))
     return json_response(imported.value, token=imported.token)
 
 
@@ -157,6 +166,7 @@ async def _take_stock(node: ServiceHandle, http: HttpRequest) -> Response:
             location=options.location,
             counted_at=options.counted_at,
             dry_run=options.dry_run,
+            encoding=charset_of(http),
         )
     return json_response(taken.value, token=taken.token)
 

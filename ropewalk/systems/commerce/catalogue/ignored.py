@@ -8,10 +8,10 @@ from functools import partial
 from operator import itemgetter
 from typing import Final, NamedTuple
 
-from ropewalk.core import spreadsheet_cells
 from ropewalk.http import IgnoredElement
 from ropewalk.systems.commerce.catalogue.cells import is_false
 from ropewalk.systems.commerce.catalogue.columns import column_of, plain_heading
+from ropewalk.text import spreadsheet_cells
 
 
 class _Rule(NamedTuple):

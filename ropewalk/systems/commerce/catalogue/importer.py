@@ -12,26 +12,24 @@ Checked by: tests/systems/commerce/catalogue/test_csv_routes.py, tests/systems/c
 """
 
 import asyncio
-import codecs
-import io
 from collections import Counter, deque
 from collections.abc import Iterator, Mapping, Sequence, Set
 from tempfile import SpooledTemporaryFile
 from typing import IO, Final, cast
-from unicodedata import normalize
 
 import msgspec
 
-from ropewalk.core import DEADLINE_MAX_S, Checksum, encoding_of
+from ropewalk.core import DEADLINE_MAX_S, Checksum
 from ropewalk.host import open_tasks
-from ropewalk.http import CallOptions, ask_as, bad_request, report_ignored
+from ropewalk.http import CallOptions, ask_as, report_ignored
 from ropewalk.runtime import Reply, ServiceHandle
 from ropewalk.storage import STRONG
 from ropewalk.systems.commerce.catalogue import service as catalogue
 from ropewalk.systems.commerce.catalogue.bulk_requests import BulkWriter, by_partition, currency_of, stock_levels
 from ropewalk.systems.commerce.catalogue.cells import quoted
+from ropewalk.systems.commerce.catalogue.csv_files import lines_of
 from ropewalk.systems.commerce.catalogue.csv_reader import Batch, Error, Reading
-from ropewalk.systems.commerce.catalogue.limits import CHANGES_MAX, LINE_BYTES_MAX
+from ropewalk.systems.commerce.catalogue.limits import CHANGES_MAX
 from ropewalk.systems.commerce.catalogue.messages import (
     OTHER,
     Change,
@@ -77,12 +75,23 @@ class Imported(msgspec.Struct, frozen=True, omit_defaults=True):
     warnings: list[str] = []
 
 
-async def import_file(node: ServiceHandle, file: IO[bytes], terms: CallOptions, *, dry_run: bool = False) -> Reply:
+async def import_file(
+    node: ServiceHandle,
+    file: IO[bytes],
+    terms: CallOptions,
+    *,
+    dry_run: bool = False,
+    encoding: str | None = None,
+    option: str = "charset=",
+) -> Reply:
     """Import a product CSV into the shop that `node` runs. With `dry_run`, only return what that would do.
 
+    `option` is how the caller names an `encoding`.
     Raises Problem (400) if it is not a product CSV, and OutcomeUnknown if only a part was written.
     """
-    reading = Reading(lines_of(file), decimals_of(await currency_of(node, deadline_s=terms.left_s)))
+    reading = Reading(
+        lines_of(file, encoding, option=option), decimals_of(await currency_of(node, deadline_s=terms.left_s))
+    )
     writing = _Writing(node, reading, BulkWriter(terms, dry_run=dry_run))
     with SpooledTemporaryFile(_PIECE_BYTES) as spool:
         sizes: list[int] = []
@@ -119,7 +128,7 @@ async def _continued_with_foreign_skus(node: ServiceHandle, batch: Batch, terms:
     return {handles[sku] for sku, owner in owners.items() if owner != handles[sku]}
 
 
-async def import_once(node: ServiceHandle, file: IO[bytes]) -> Imported | None:
+async def import_once(node: ServiceHandle, file: IO[bytes], encoding: str | None = None) -> Imported | None:
     """Import a shop's startup file. Return None if the same file was the last one imported at startup.
 
     So a restart does not revert prices that were changed since.
@@ -132,7 +141,9 @@ async def import_once(node: ServiceHandle, file: IO[bytes]) -> Imported | None:
     if (await shop.ask(GetFile())).value == [found]:
         return None
     file.seek(0)
-    imported = await import_file(node, file, CallOptions(deadline_s=DEADLINE_MAX_S))
+    imported = await import_file(
+        node, file, CallOptions(deadline_s=DEADLINE_MAX_S), encoding=encoding, option="--encoding "
+    )
     await shop.call(NoteFile(found))
     return cast(Imported, imported.value)
 
@@ -272,68 +283,3 @@ class _Writing:
                 f"Variants that are counted although their inventory tracker is blank: {count:,}. In a shop's own "
                 "export, leave the quantity blank too."
             )
-
-
-# Line decoding for text files: UTF-8 with or without a byte-order mark, UTF-16, or Windows-1252.
-#
-# Each line that is not valid UTF-8 is read as Windows-1252, so a concatenation of differently encoded files works
-# too.
-
-_BLOCK_BYTES: Final = 262_144
-_WINDOWS: Final = "cp1252"
-_EVERY_BYTE: Final = "latin-1"
-"""An encoding that maps every byte to a character, and so is lossless."""
-
-
-def lines_of(file: IO[bytes]) -> Iterator[str]:
-    """Yield each line with its line ending. Raises Problem (400) if the file is not text."""
-    encoding = encoding_of(file.read(4))
-    file.seek(0)
-    rest = b""
-    for block in _in_utf_8(file, encoding) if encoding.startswith("utf-16") else _blocks(file):
-        rest += block
-        # A line may end with two characters, and the second may be in the next block.
-        end = rest.rfind(b"\n") + 1 or rest.rfind(b"\r", 0, -1) + 1
-        if end:
-            yield from _split(rest[:end])
-            rest = rest[end:]
-        if len(rest) > LINE_BYTES_MAX:
-            raise bad_request(f"A line has more than {LINE_BYTES_MAX} bytes. Save the file as CSV.")
-    yield from _split(rest.rstrip(b"\x00\x1a"))
-
-
-def _blocks(file: IO[bytes]) -> Iterator[bytes]:
-    """Yield the file in blocks, without its UTF-8 byte-order mark."""
-    file.seek(len(codecs.BOM_UTF8) if file.read(3) == codecs.BOM_UTF8 else 0)
-    while block := file.read(_BLOCK_BYTES):
-        yield block
-
-
-def _in_utf_8(file: IO[bytes], encoding: str) -> Iterator[bytes]:
-    decoder = codecs.getincrementaldecoder(encoding)()
-    is_first = True
-    try:
-        for block in _blocks(file):
-            text = decoder.decode(block)
-            yield (text.removeprefix("\ufeff") if is_first else text).encode()
-            is_first = False
-        yield decoder.decode(b"", final=True).encode()
-    except UnicodeError as error:
-        raise bad_request(f"The file begins like UTF-16 and is not ({error}). Save it as CSV in UTF-8.") from error
-
-
-def _split(block: bytes) -> Iterator[str]:
-    # Not `str.splitlines`, which also ends lines at characters that texts may have.
-    try:
-        # Macs write some letters as two characters, and a handle must be the same wherever it was typed.
-        return io.StringIO(normalize("NFC", block.decode()), newline="")
-    except UnicodeDecodeError:
-        return map(_decoded, io.StringIO(block.decode(_EVERY_BYTE), newline=""))
-
-
-def _decoded(line: str) -> str:
-    content = line.encode(_EVERY_BYTE)
-    try:
-        return normalize("NFC", content.decode())
-    except UnicodeDecodeError:
-        return content.decode(_WINDOWS, errors="replace")

@@ -65,9 +65,6 @@ Beyond that, they are imported without the title.
 WAITING_BYTES: Final = 4 * 1_048_576
 """The size limit for rows that wait for their product's title, and for products that wait for a valid row."""
 
-HEADINGS_WITHIN: Final = 50
-"""How many rows at the start of a file are searched for the headings, since people put titles above them."""
-
 ERRORS_MAX: Final = 1_000
 """The maximum number of errors listed for one import. Further errors are only counted."""
 

@@ -30,17 +30,24 @@ from ropewalk.http import CallOptions, ask_as, bad_request
 from ropewalk.runtime import Reply, ServiceHandle
 from ropewalk.systems.commerce.catalogue import service as catalogue
 from ropewalk.systems.commerce.catalogue.bulk_requests import BulkWriter, by_partition, preview_counts
-from ropewalk.systems.commerce.catalogue.cells import BadCell, quoted, sku_of, units_of
+from ropewalk.systems.commerce.catalogue.cells import BadCell, quoted, sku_of, units_of, unmarked
 from ropewalk.systems.commerce.catalogue.columns import INVENTORY_ONLY, column_of, is_known, plain_heading
+from ropewalk.systems.commerce.catalogue.csv_files import lines_of, table_of, thousands_of
 from ropewalk.systems.commerce.catalogue.csv_reader import Error
-from ropewalk.systems.commerce.catalogue.csv_rows import BadRow, Table
-from ropewalk.systems.commerce.catalogue.importer import lines_of
-from ropewalk.systems.commerce.catalogue.limits import BATCH_ROWS, CHANGES_MAX, COUNTS_MAX, ERRORS_MAX, SKU_CHARS_MAX
+from ropewalk.systems.commerce.catalogue.limits import (
+    BATCH_ROWS,
+    CHANGES_MAX,
+    COUNTS_MAX,
+    ERRORS_MAX,
+    ROW_LINES_MAX,
+    SKU_CHARS_MAX,
+)
 from ropewalk.systems.commerce.catalogue.messages import Identify, Reference
 from ropewalk.systems.commerce.catalogue.state import OPTION_VALUES
 from ropewalk.systems.commerce.catalogue.unsent import UnsentTally
 from ropewalk.systems.commerce.stock import service as stock
 from ropewalk.systems.commerce.stock.messages import CountAll, Counted, NoteOwed, Owed, Preview
+from ropewalk.text import CsvTable
 
 _NEW: Final = "on hand (new)"
 _EXPECTED: Final = "on hand (current)"
@@ -102,6 +109,7 @@ async def take_stock(
     location: str = "",
     dry_run: bool = False,
     counted_at: datetime | None = None,
+    encoding: str | None = None,
 ) -> Reply:
     """Set the stock of the shop that `node` runs to a file's counts. With `location`, use only its counts.
 
@@ -110,7 +118,7 @@ async def take_stock(
     counted_ns = now_ns() if counted_at is None else round(counted_at.timestamp() * 10**6) * 1_000
     if counted_at is not None and (counted_at.tzinfo is None or not 0 < counted_ns <= now_ns()):
         raise bad_request(f"Invalid counted_at {counted_at}. Use a past time with a zone, like 2026-03-02T18:00:00Z.")
-    inventory = _Inventory(Table(lines_of(file), kind="inventory file", needs="On hand"), location)
+    inventory = _Inventory(table_of(lines_of(file, encoding), kind="inventory file", needs="On hand"), location)
     rows = await inventory.read()
     if counted_at is not None and any(row.units is not None and row.committed is None for row in rows):
         raise bad_request("counted_at needs a count of the shelf. Name its column On hand.")
@@ -199,14 +207,14 @@ def _step_of(checked: Mapping[str, int]) -> int:
 class _Inventory:
     """The reader of one inventory file. Raises Problem (400) if its headings don't name variants and counts."""
 
-    def __init__(self, table: Table, location: str) -> None:
+    def __init__(self, table: CsvTable, location: str) -> None:
         self.errors: list[Error] = []
         self.unlisted = 0
         self._table = table
         self._wanted = location
         self._has_new = False
         self._at: dict[str, int] = {}
-        for index, heading in enumerate(table.headings):
+        for index, heading in enumerate(table.header):
             name = column_of(heading).name if is_known(heading) else _plain(heading)
             if name and self._at.setdefault(name, index) != index:
                 raise bad_request(f"The file has the column {heading!r} twice. Remove one.")
@@ -220,7 +228,7 @@ class _Inventory:
 
     def _location_column(self) -> str:
         """Return the heading with the counts, in a file that has a column for each location."""
-        headings = [each for each in self._table.headings if each and not is_known(each)]
+        headings = [each for each in self._table.header if each and not is_known(each)]
         places = [] if "price" in self._at else [each for each in headings if _plain(each) not in _NO_LOCATIONS]
         if not places:
             raise bad_request("This is no inventory file: it needs the column On hand, or one for each location.")
@@ -234,17 +242,16 @@ class _Inventory:
         """Return the rows of the chosen location. Raises Problem (400) if it has none, or there are too many."""
         rows: list[_Row] = []
         others: set[str] = set()
-        for number, (line, texts) in enumerate(self._table.rows(), 1):
+        for number, given in enumerate(self._table.rows(lines_max=ROW_LINES_MAX), 1):
             if number % BATCH_ROWS == 0:
                 await asyncio.sleep(0)
-            cells = texts.cells if isinstance(texts, BadRow) else texts
+            line, cells = given.line, list(map(unmarked, given.cells)) if "'" in given.text else given.cells
             named = {name: cells[index] for name, index in self._at.items() if index < len(cells)}
             location = self._location or named.get("location", "")
-            if isinstance(texts, BadRow) or any(cells[len(self._table.headings) :]):
-                why = "The row has more cells than there are headings. Put each text with separators in quotes."
-                self.note(line, "", texts.message if isinstance(texts, BadRow) else why)
+            if given.problem:
+                self.note(line, "", given.problem)
                 rows.append(_Row(line, self._reference(named), "", None))
-            elif not any(cells) or cells == self._table.headings:
+            elif not cells:
                 continue
             elif self._wanted and _plain(location) != _plain(self._wanted):
                 others.add(location)
@@ -286,10 +293,10 @@ class _Inventory:
 
     def heading(self, name: str) -> str:
         """Return a column's heading as the file has it."""
-        return self._table.headings[self._at[name]]
+        return self._table.header[self._at[name]]
 
     def _units(self, text: str) -> int:
-        return 0 if text.casefold() in ("", _NOT_STOCKED) else units_of(text, self._table.thousands)
+        return 0 if text.casefold() in ("", _NOT_STOCKED) else units_of(text, thousands_of(self._table))
 
     def totals(self, by_sku: Mapping[str, Sequence[_Row]]) -> Iterator[tuple[str, int]]:
         """Yield the count of each variant whose rows are all valid."""

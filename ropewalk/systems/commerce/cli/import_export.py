@@ -17,15 +17,14 @@ import msgspec
 
 from ropewalk.cli import (
     INPUT_FILE,
-    READ_ERRORS,
     CommandClient,
     Json,
     atomic_write_to,
+    encoding_option,
     json_with,
     print_json,
     print_result,
-    read_chunks,
-    read_error,
+    read_text,
     say,
     say_document,
     unpacked,
@@ -53,19 +52,17 @@ _DRY_RUN: Final = click.option("--dry-run", is_flag=True, help="Show what FILE w
 
 @click.command("import")
 @click.argument("file", type=INPUT_FILE)
+@encoding_option()
 @_DRY_RUN
 @with_client
-def import_(client: CommandClient, file: Path, *, dry_run: bool, as_json: bool) -> None:
+def import_(client: CommandClient, file: Path, *, encoding: str | None, dry_run: bool, as_json: bool) -> None:
     """Import the products of FILE, a product CSV of Shopify.
 
     It is read as spreadsheets save it. Rows with errors are listed, and the others imported. A quantity counts only
     for a new SKU. FILE may be gzipped; - is standard input. Exits with 1 if any row was not imported.
     """
-    try:
-        path = "/catalogue?dry_run=true" if dry_run else "/catalogue"
-        imported = client.upload(path, lambda: read_chunks(file), _IMPORTED, key=uuid4().hex)
-    except READ_ERRORS as error:
-        raise read_error(file, error) from error
+    path = "/catalogue?dry_run=true" if dry_run else "/catalogue"
+    imported = client.upload(path, lambda: map(str.encode, read_text(file, encoding)), _IMPORTED, key=uuid4().hex)
     if as_json:
         print_json(imported)
     else:
@@ -83,10 +80,18 @@ def import_(client: CommandClient, file: Path, *, dry_run: bool, as_json: bool) 
     type=datetime.fromisoformat,
     help="When the shelf was counted, like 2026-03-02T18:00; local time without a zone.  [default: now]",
 )
+@encoding_option()
 @_DRY_RUN
 @with_client
 def stocktake(
-    client: CommandClient, file: Path, *, location: str, counted_at: datetime | None, dry_run: bool, as_json: bool
+    client: CommandClient,
+    file: Path,
+    *,
+    location: str,
+    counted_at: datetime | None,
+    encoding: str | None,
+    dry_run: bool,
+    as_json: bool,
 ) -> None:
     """Set the units on hand to the counts in FILE, an inventory file of Shopify.
 
@@ -95,10 +100,7 @@ def stocktake(
     """
     timed = {} if counted_at is None else {"counted_at": counted_at.astimezone().isoformat()}
     path = f"/stocktake?{urlencode({'location': location, 'dry_run': str(dry_run).lower(), **timed})}"
-    try:
-        result = client.upload(path, lambda: read_chunks(file), _STOCKTAKE, key=uuid4().hex)
-    except READ_ERRORS as error:
-        raise read_error(file, error) from error
+    result = client.upload(path, lambda: map(str.encode, read_text(file, encoding)), _STOCKTAKE, key=uuid4().hex)
     if as_json:
         print_json(result)
     else:
@@ -144,14 +146,14 @@ def export(client: CommandClient, file: Path | None, *, as_json: bool) -> None:
     )
 
 
-def importer_of(file: Path) -> Callable[[ServiceHandle], Awaitable[None]]:
+def importer_of(file: Path, encoding: str | None) -> Callable[[ServiceHandle], Awaitable[None]]:
     """Return a startup hook that imports a file into the shop, unless an earlier start already did."""
 
     async def import_once(node: ServiceHandle) -> None:
         from ropewalk.systems.commerce.catalogue.importer import import_once
 
         with file.open("rb") as stream:
-            imported = await import_once(node, cast(IO[bytes], unpacked(stream)))
+            imported = await import_once(node, cast(IO[bytes], unpacked(stream)), encoding)
         if imported is None:
             say(f"{file} was imported at an earlier start, so it is not imported again.", err=True)
             return

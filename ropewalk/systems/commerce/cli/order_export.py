@@ -14,13 +14,13 @@ import click
 import msgspec
 
 from ropewalk.cli import CommandClient, atomic_write_to, json_with, print_result, say, with_client
-from ropewalk.core import spreadsheet_cells
 from ropewalk.errors import reason_of, sentence
 from ropewalk.systems.commerce.checkout.documents import Address, Buyer, sum_of
 from ropewalk.systems.commerce.checkout.messages import OrderRecord
 from ropewalk.systems.commerce.checkout.tax_records import OrderTax
 from ropewalk.systems.commerce.cli.orders import order_filters, records
 from ropewalk.systems.commerce.currencies import amount_text
+from ropewalk.text import spreadsheet_cells
 
 _TOTALS: Final = ("subtotal", "discount", "fulfillment", "total")
 _BUYER: Final = ("email", "first_name", "last_name", "full_name", "phone_number")

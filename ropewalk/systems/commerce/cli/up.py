@@ -10,6 +10,7 @@ import click
 
 from ropewalk.cli import (
     ServeOptions,
+    encoding_option,
     error_console,
     joining,
     partitions_option,
@@ -29,6 +30,7 @@ from ropewalk.runtime import ServiceHandle
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
     help="Product CSV of Shopify to import. A later start with the same file doesn't import it again.",
 )
+@encoding_option("The encoding of --catalogue")
 @click.option(
     "--keep-minutes",
     type=click.IntRange(1, 1_440),
@@ -40,8 +42,8 @@ from ropewalk.runtime import ServiceHandle
 @joining
 @serve_options(engine="sqlite:commerce-data")
 def commerce(
-    *, partitions: int, catalogue: Path | None, keep_minutes: int, join: str | None, cache: str, place: ServeOptions,
-    as_json: bool,
+    *, partitions: int, catalogue: Path | None, encoding: str | None, keep_minutes: int, join: str | None, cache: str,
+    place: ServeOptions, as_json: bool,
 ) -> None:  # fmt: skip
     """Run a shop: stock, catalogue, checkout."""
     if join is not None:
@@ -59,7 +61,7 @@ def commerce(
 
     async def prepare(shop: ServiceHandle) -> None:
         if catalogue is not None:
-            await importer_of(catalogue)(shop)
+            await importer_of(catalogue, encoding)(shop)
         # A node that can't read yet must still start. The console has the same warning.
         with suppress(NotAccepted):
             if warning := await price_warning(shop):

@@ -5,12 +5,12 @@ Checked by: tests/systems/logistics/cli/test_logistics.py
 
 import sys
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
-from datetime import UTC, tzinfo
+from collections.abc import Sequence
+from datetime import tzinfo
 from pathlib import Path
+from tempfile import TemporaryFile
 from typing import Final
 from uuid import uuid4
-from zoneinfo import ZoneInfo
 
 import click
 
@@ -21,17 +21,21 @@ from ropewalk.cli import (
     Denied,
     Json,
     Refusal,
+    encoding_option,
     json_with,
     print_result,
+    read_chunks,
     read_error,
+    read_text,
+    rereadable,
     say,
-    source_of,
-    unpacked,
     with_client,
+    zone_named,
 )
 from ropewalk.errors import Rejected
-from ropewalk.systems.logistics.cli.position_files import WITHOUT_TIME, Defaults, as_text, lines_in
+from ropewalk.systems.logistics.cli.position_files import WITHOUT_TIME, Defaults, lines_in
 from ropewalk.systems.logistics.devices.names import SPEED_UNITS
+from ropewalk.text import split_lines, xml_encoding
 
 _UPLOAD_BYTES: Final = 8 * 1_048_576
 """The size of one upload: half the service's limit, since the last line may exceed it."""
@@ -39,13 +43,6 @@ _UPLOAD_BYTES: Final = 8 * 1_048_576
 
 _COUNTS: Final = ("new", "repeated", "set_aside")
 _ADDED: Final = json_with(**dict.fromkeys(_COUNTS, int))
-
-
-def _as_zone(_: click.Context, __: click.Parameter, name: str | None) -> tzinfo:
-    try:
-        return UTC if name is None else ZoneInfo(name)
-    except (KeyError, ValueError, OSError):
-        raise click.BadParameter(f"Unknown time zone {name!r}. Use a name like America/Chicago.") from None
 
 
 @click.command("import")
@@ -59,14 +56,15 @@ def _as_zone(_: click.Context, __: click.Parameter, name: str | None) -> tzinfo:
 @click.option(
     "--date-order",
     type=click.Choice(["dmy", "mdy"]),
-    help="How to read 01/02/2026.  [default: as the first date shows]",
+    help="How to read 01/02/2026.  [default: as the file's other dates show]",
 )
 @click.option(
     "--time-zone",
     metavar="NAME",
-    callback=_as_zone,
-    help="Zone of times that have none, like America/Chicago.  [default: UTC]",
+    callback=zone_named,
+    help="Zone of times that have none, like America/Chicago or UTC. GPX has UTC by default.",
 )
+@encoding_option()
 @with_client
 def import_(
     client: CommandClient,
@@ -75,7 +73,8 @@ def import_(
     device: str | None,
     speed_unit: str | None,
     date_order: str | None,
-    time_zone: tzinfo,
+    time_zone: tzinfo | None,
+    encoding: str | None,
     as_json: bool,
 ) -> None:
     """Add the positions in files: GPX, CSV, GeoJSON, or one JSON object a line.
@@ -84,23 +83,30 @@ def import_(
     other names are read too. In GPX, the device is the name of the track. A FILE may be
     gzipped; - is standard input. It is safe to import a file with times again.
 
-    Exits with 1 if a line is invalid, and with 2 if a file can't be read. Earlier parts of the file were added.
+    Exits with 1 if a line is invalid, and with 2 if a file can't be read. Of a large file with one JSON object a
+    line, the parts before an invalid line may have been added.
     """
+    defaults = Defaults(device, SPEED_UNITS.get(speed_unit or ""), date_order, time_zone)
     for file in files:
         try:
-            added = _import(client, file, Defaults(device, SPEED_UNITS.get(speed_unit or ""), date_order, time_zone))
+            added = _import(client, file, encoding, defaults)
         except READ_ERRORS as error:
             raise read_error(file, error) from error
-        except (Rejected, UnicodeError) as error:
+        except Rejected as error:
             raise click.ClickException(f"{file}: {error}") from error
         print_result({"file": str(file), **added}, f"{file}: {_summary(client, added)}", as_json=as_json)
 
 
-def _import(client: CommandClient, file: Path, defaults: Defaults) -> Json:
+def _import(client: CommandClient, file: Path, encoding: str | None, defaults: Defaults) -> Json:
     total = Counter(dict.fromkeys(_COUNTS, 0))
-    with source_of(file).open("rb") as stream, as_text(unpacked(stream)) as text:
-        lines, are_own = lines_in(text, defaults)
-        for before, some in _uploads(lines):
+    with rereadable(file) as source, TemporaryFile() as spool:
+        encoding = encoding or xml_encoding(next(read_chunks(source), b""))
+        lines, are_own = lines_in(lambda: split_lines(read_text(source, encoding)), defaults)
+        # The whole file is read before its first part is sent.
+        spool.writelines(lines)
+        spool.seek(0)
+        before = 0
+        while some := spool.readlines(_UPLOAD_BYTES):
             try:
                 added = _upload(client, b"".join(some))
             except Denied:
@@ -115,6 +121,7 @@ def _import(client: CommandClient, file: Path, defaults: Defaults) -> Json:
             )
             if before and sys.stderr.isatty():
                 say(f"{file}: {before + len(some):,} lines sent", err=True)
+            before += len(some)
     return {name: count for name, count in total.items() if count or name in _COUNTS}
 
 
@@ -134,20 +141,6 @@ def _summary(client: CommandClient, added: Json) -> str:
                 f"\n  {added[name]:,} {what}. Newest causes: {causes}. `ropewalk logistics {listing}` lists them."
             )
     return words
-
-
-def _uploads(lines: Iterable[bytes]) -> Iterator[tuple[int, list[bytes]]]:
-    """Group lines into uploads, and yield each with the number of lines before it."""
-    before = size = 0
-    some: list[bytes] = []
-    for line in lines:
-        some.append(line)
-        size += len(line)
-        if size >= _UPLOAD_BYTES:
-            yield before, some
-            before, size, some = before + len(some), 0, []
-    if some:
-        yield before, some
 
 
 def _upload(client: CommandClient, content: bytes) -> Json:

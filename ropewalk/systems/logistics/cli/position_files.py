@@ -5,21 +5,19 @@ The format is recognized by content. GPX and CSV are read as streams.
 Checked by: tests/systems/logistics/cli/test_position_files.py
 """
 
-import csv
-import gzip
-import io
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import UTC, datetime, tzinfo
-from itertools import chain, islice
+from itertools import chain, dropwhile
 from typing import Any, Final, NamedTuple
+from unicodedata import normalize
 from xml.parsers import expat
 
 import msgspec
 
-from ropewalk.core import encoding_of, repaired_line
 from ropewalk.errors import Rejected
 from ropewalk.systems.logistics.devices.names import fields_named, plain, with_own_names
+from ropewalk.text import AmbiguousDate, AmbiguousNumber, CsvTable, date_orders, in_zone, iso_moment, parse_number
 
 Record = tuple[str, Mapping[str, Any]]
 """Where a position is in its file, as in "line 7", and its fields under the file's names."""
@@ -27,18 +25,13 @@ Record = tuple[str, Mapping[str, Any]]
 WITHOUT_TIME: Final = b'{"device":"without a time","lat":null,"lon":null}\n'
 """The line that stands for a position without a time, which the service skips."""
 
-_HEADER_WITHIN: Final = 50
-"""The most lines of titles and comments above the header of a CSV file."""
-
 _FORMATS: Final = "Use GPX, GeoJSON, one JSON object a line, or CSV with a header that names time, lat and lon."
 _NUMBERS: Final = ("lat", "lon", "speed", "heading", "altitude", "accuracy")
-_NUMBER: Final = re.compile(r"[+-]?([0-9]+[.,]?[0-9]*|[.,][0-9]+)([eE][+-]?[0-9]{1,2})?")
+_PLAIN_NUMBER: Final = re.compile(r"-?[0-9]{1,20}(?:\.[0-9]{1,20})?")
 _MISSING: Final = frozenset(("", "-", "na", "n/a", "nan", "null", "none", "#n/a"))
-_CLOCK: Final = r"([0-9]{1,2}):([0-9]{2})(?::([0-9]{2})([.,][0-9]+)?)?"
-_TIME: Final = re.compile(
-    rf"([0-9]{{1,4}})([-/.])([0-9]{{1,2}})\2([0-9]{{1,4}}),?[T ]+{_CLOCK} ?([AP]M)? ?(Z|UTC|GMT|[+-][0-9:]{{2,5}})?",
-    re.IGNORECASE,
-)
+_CLOCK: Final = re.compile(r"[0-9]{1,2}:[0-9]{2}")
+_EPOCH: Final = re.compile(r"[0-9]{9,19}(\.[0-9]*)?")
+_LOCAL_TIME: Final = re.compile(r"[0-9-]{10}[T ][0-9:.]+")
 _GPX_FIELDS: Final = frozenset(("time", "ele", "speed", "course", "accuracy"))
 
 
@@ -48,43 +41,33 @@ class Defaults(NamedTuple):
     device: str | None = None
     speed_unit: float | None = None
     date_order: str | None = None
-    zone: tzinfo = UTC
+    zone: tzinfo | None = None
 
 
-def as_text(stream: io.BufferedReader | gzip.GzipFile) -> io.TextIOWrapper:
-    """Wrap a file for `lines_in`, in the encoding that its first bytes show."""
-    return io.TextIOWrapper(stream, encoding_of(stream.peek(4)[:4]) or "utf-8", "surrogateescape", newline="")
-
-
-def lines_in(text: Iterable[str], defaults: Defaults) -> tuple[Iterator[bytes], bool]:
-    """Return a file's positions as NDJSON, and whether those are the file's own lines.
+def lines_in(read: Callable[[], Iterator[str]], defaults: Defaults) -> tuple[Iterator[bytes], bool]:
+    """Return a file's positions as NDJSON, and whether those are the file's own lines. `read` yields its lines.
 
     Raises Rejected, now or with a line, if the file is invalid.
     """
-    lines = map(repaired_line, text)
-    head = []
-    for line in lines:
-        head.append(line)
-        if line.strip():
-            break
-    first, rest = "".join(head).strip(), chain(head, lines)
+    first = next(filter(None, map(str.strip, read())), "")
     if first.startswith("<"):
-        return _converted(_gpx(chain([head[-1].lstrip()], lines)), defaults), False
-    if not first or _is_ndjson(first):
-        if defaults == Defaults():
-            return (line.rstrip("\r\n").encode() + b"\n" for line in rest), True
-        return _converted(_ndjson(rest), defaults), False
+        return _converted(lambda: _gpx(read()), defaults._replace(zone=defaults.zone or UTC)), False
+    if (record := _ndjson_record(first or "{}")) is not None:
+        time = record.get(fields_named(tuple(record)).get("time", ""))
+        if defaults == Defaults() and not _LOCAL_TIME.fullmatch(str(time)):
+            return (line.rstrip("\r\n").removeprefix("\ufeff").encode() + b"\n" for line in read()), True
+        return _converted(lambda: _ndjson(read()), defaults), False
     if first.startswith(("{", "[")):
-        return _converted(_json(_decoded("".join(rest), "The file"), "the file"), defaults), False
-    return _converted(_csv(rest), defaults), False
+        return _converted(lambda: _json(_decoded("".join(read()), "The file"), "the file"), defaults), False
+    return _converted(lambda: _csv(read()), defaults), False
 
 
-def _is_ndjson(line: str) -> bool:
+def _ndjson_record(line: str) -> dict[str, Any] | None:
     try:
         record = msgspec.json.decode(line)
     except (ValueError, RecursionError):
-        return False
-    return isinstance(record, dict) and not {"features", "geometry"} & record.keys()
+        return None
+    return record if isinstance(record, dict) and not {"features", "geometry"} & record.keys() else None
 
 
 def _decoded(text: str, where: str) -> Any:
@@ -94,9 +77,9 @@ def _decoded(text: str, where: str) -> Any:
         raise Rejected(f"{where} can't be read: {error}. {_FORMATS}") from error
 
 
-def _converted(records: Iterable[Record], defaults: Defaults) -> Iterator[bytes]:
-    count, untimed, times = 0, 0, _TimeReader(defaults)
-    for where, record in records:
+def _converted(records: Callable[[], Iterator[Record]], defaults: Defaults) -> Iterator[bytes]:
+    count, untimed, times = 0, 0, _TimeReader(defaults, records)
+    for where, record in records():
         try:
             fix = _fix_of(record, defaults, times)
         except ValueError as error:
@@ -112,7 +95,9 @@ def _converted(records: Iterable[Record], defaults: Defaults) -> Iterator[bytes]
 def _fix_of(record: Mapping[str, Any], defaults: Defaults, times: "_TimeReader") -> dict[str, Any] | None:
     """Return the line for a record, or None if it has no time. Raises ValueError with the cause if it is invalid."""
     names = fields_named(tuple(record))
-    numbers = {names[field]: _number(names[field], record[names[field]]) for field in _NUMBERS if field in names}
+    numbers = {
+        names[field]: _number(field, names[field], record[names[field]]) for field in _NUMBERS if field in names
+    }
     fix = {"lat": None, "lon": None, **with_own_names({**record, **numbers}, defaults.speed_unit)}
     time = fix.get("time")
     if fix["lat"] is not None and str(time).strip().lower() in _MISSING:
@@ -120,7 +105,7 @@ def _fix_of(record: Mapping[str, Any], defaults: Defaults, times: "_TimeReader")
     device = defaults.device or fix.get("device")
     if device in (None, ""):
         raise ValueError("it names no device. Use --device NAME")
-    fix["device"] = str(device).replace("\xa0", " ").strip()
+    fix["device"] = normalize("NFC", str(device)).replace("\xa0", " ").strip()
     lat, lon = fix["lat"], fix["lon"]
     if lat is None and lon is None and "lat" in names:
         return {"device": fix["device"], "lat": None, "lon": None}
@@ -128,69 +113,62 @@ def _fix_of(record: Mapping[str, Any], defaults: Defaults, times: "_TimeReader")
         raise ValueError(f"it has no {'lat' if lat is None else 'lon'}")
     if not (abs(lat) <= 90 and abs(lon) <= 180):
         raise ValueError(f"the position {lat}, {lon} is invalid. Use a lat of -90 to 90 and a lon of -180 to 180")
-    date = next((record[name] for name in record if plain(name) == "date"), None)
-    if date and isinstance(time, str) and re.match(_CLOCK, time.strip()):
-        time = f"{str(date).strip()} {time.strip()}"
-    return {**fix, "time": times.read(str(time).strip())}
+    return {**fix, "time": times.read(_time_text(record), is_utc="utc" in names.get("time", "").lower())}
 
 
-def _number(name: str, value: object) -> float | None:
-    text = str(value).strip().replace("\u2212", "-").removesuffix("°")
+def _time_text(record: Mapping[str, Any]) -> str:
+    """Return a record's time, with its date if that has a column of its own."""
+    time = str(record.get(fields_named(tuple(record)).get("time", ""))).strip()
+    date = next((record[name] for name in record if plain(name) == "date"), None) if _CLOCK.match(time) else None
+    return f"{str(date).strip()} {time}" if date else time
+
+
+def _number(field: str, name: str, value: object) -> float | None:
+    text = str(value).strip().removesuffix("°")
+    if _PLAIN_NUMBER.fullmatch(text):
+        return float(text)
     if text.lower() in _MISSING:
         return None
-    if not _NUMBER.fullmatch(text) or (re.fullmatch(r"-?[1-9][0-9]{0,2},[0-9]{3}", text) and _is_metres(name)):
-        raise ValueError(f"`{name}` is {value!r}. Use a plain decimal number, like 1234.5")
-    return float(text.replace(",", "."))
-
-
-def _is_metres(name: str) -> bool:
-    """Return True for an altitude or accuracy field, where 1,234 is ambiguous since values reach thousands."""
-    return not fields_named((name,)).keys().isdisjoint(("altitude", "accuracy"))
+    try:
+        return float(parse_number(text))
+    except ValueError as error:
+        # Only metres reach thousands.
+        if isinstance(error, AmbiguousNumber) and (error.mark == "." or field not in ("altitude", "accuracy")):
+            return float(error.fraction)
+        raise ValueError(f"`{name}`: {error}. Use a plain decimal number, like 1234.5") from None
 
 
 class _TimeReader:
-    """A parser of one file's times. Its first date with the year last decides the order of day and month."""
+    """A parser of one file's times. Its first date that can have only one order of day and month decides for all."""
 
-    def __init__(self, defaults: Defaults) -> None:
-        self._order, self._zone = defaults.date_order, defaults.zone
+    def __init__(self, defaults: Defaults, records: Callable[[], Iterator[Record]]) -> None:
+        self._order, self._zone, self._records = defaults.date_order, defaults.zone, records
 
-    def read(self, text: str) -> datetime | float:
+    def read(self, text: str, *, is_utc: bool) -> datetime | float:
         """Parse a time. Raises ValueError if it is invalid or ambiguous."""
-        if re.fullmatch(r"[0-9]{9,19}(\.[0-9]*)?", text):
+        if _EPOCH.fullmatch(text):
             return float(text)
-        invalid = f"the time {text!r} is invalid"
-        advice = "Use ISO 8601, like 2026-01-31T09:10:11Z, or seconds since 1970"
-        found = _TIME.fullmatch(text)
-        if found is None:
-            raise ValueError(f"{invalid}. {advice}")
-        year, separator, month, day, hour, minute, second, fraction, half, zone = found.groups("")
-        if len(year) != len("2026"):
-            year, month, day = self._year_first(year, month, day, separator, text)
-            invalid += f" in the file's date order, {self._order}"
-        hours = int(hour) % 12 + 12 * (half.upper() == "PM") if half else int(hour)
-        offset = "Z" if zone.isalpha() else zone
-        try:
-            time = datetime.fromisoformat(
-                f"{year}-{month:0>2}-{day:0>2}T{hours:02}:{minute}:{second:0>2}{fraction}{offset}"
+        if ":" not in text:
+            raise ValueError(
+                f"{text!r} has no time of day. Write it like 2026-01-31T09:10:11Z, or in seconds since 1970"
             )
-        except ValueError:
-            raise ValueError(f"{invalid}. {advice}") from None
-        if time.tzinfo is None:
-            time = time.replace(tzinfo=self._zone)
-            if time.utcoffset() != time.replace(fold=1).utcoffset():
-                raise ValueError(f"the time {text!r} is ambiguous, since clocks changed then. Add its UTC offset")
-        return time
-
-    def _year_first(self, first: str, second: str, year: str, separator: str, text: str) -> tuple[str, str, str]:
-        if self._order is None and len(year) == len("2026"):
-            if int(second) > 12:
-                self._order = "mdy"
-            elif int(first) > 12 or separator == ".":
-                self._order = "dmy"
-        if self._order is None:
-            raise ValueError(f"the order of day and month in {text!r} is ambiguous. Use --date-order dmy or mdy")
-        year = f"20{year}" if len(year) == len("26") else year
-        return (year, first, second) if self._order == "mdy" else (year, second, first)
+        try:
+            moment = iso_moment(text, self._order, dotted_order=None, century="20")
+        except AmbiguousDate:
+            orders = (date_orders(_time_text(record)) for _, record in self._records())
+            self._order = next((each[0] for each in orders if len(each) == 1), None)
+            moment = iso_moment(text, self._order, century="20")
+            self._order = self._order or "dmy"
+        try:
+            time = datetime.fromisoformat(moment)
+        except ValueError as error:
+            order = f" in the file's date order, {self._order}" if self._order else ""
+            raise ValueError(f"the time {text!r} is invalid{order}: {error}") from None
+        if time.tzinfo:
+            return time
+        if (zone := UTC if is_utc else self._zone) is None:
+            raise ValueError(f"the time {text!r} has no zone. Name it, as in --time-zone Europe/Berlin, or UTC")
+        return in_zone(time, zone)
 
 
 def _ndjson(lines: Iterable[str]) -> Iterator[Record]:
@@ -225,35 +203,19 @@ def _json(value: Any, where: str) -> Iterator[Record]:
 
 
 def _csv(lines: Iterator[str]) -> Iterator[Record]:
-    try:
-        above, delimiter, header = _header_in(lines)
-        rows = csv.reader(lines, delimiter=delimiter, skipinitialspace=True, strict=True)
-        for row in rows:
-            cells, where = [cell.strip() for cell in row], f"line {above + rows.line_num}"
-            if not any(cells) or cells == header or (len(cells) == 1 and cells[0].startswith("#")):
-                continue
-            if any(cells[len(header) :]):
-                raise Rejected(f"There are {len(cells)} values in {where}, but {len(header)} names in the header.")
-            yield where, dict.fromkeys(header, "") | dict(zip(header, cells, strict=False))
-    except csv.Error as error:
-        raise Rejected(f"The file can't be read as CSV: {error}. {_FORMATS}") from error
-
-
-def _header_in(lines: Iterator[str]) -> tuple[int, str, list[str]]:
-    """Read up to the header of a CSV file. Return its line number, the delimiter and the names."""
-    for number, line in enumerate(islice(lines, _HEADER_WITHIN), start=1):
-        for delimiter in ",;\t|":
-            names = [
-                each.strip() for each in next(csv.reader([line], delimiter=delimiter, skipinitialspace=True), [])
-            ]
-            fields = fields_named(tuple(names))
-            if "lat" in fields and "lon" in fields:
-                if twice := [name for name in fields.values() if names.count(name) > 1]:
-                    raise Rejected(f"The header has two columns called {twice[0]!r}. Remove or rename one.")
-                if "speed" not in fields and (like := [name for name in names if plain(name).startswith("speed")]):
-                    raise Rejected(f"The unit of {like[0]!r} is unknown. Call it `speed`, and use --speed-unit.")
-                return number, delimiter, names
-    raise Rejected(f"The file has no known format. {_FORMATS}")
+    table = CsvTable(lines, lambda names: {"lat", "lon"} <= fields_named(tuple(names)).keys())
+    names, fields = table.header, fields_named(tuple(table.header))
+    if not names:
+        raise Rejected(f"The file has no known format. {_FORMATS}")
+    if twice := [name for name in fields.values() if names.count(name) > 1]:
+        raise Rejected(f"The header has two columns called {twice[0]!r}. Remove or rename one.")
+    if "speed" not in fields and (like := [name for name in names if plain(name).startswith("speed")]):
+        raise Rejected(f"The unit of {like[0]!r} is unknown. Call it `speed`, and use --speed-unit.")
+    for row in table.rows():
+        if row.problem:
+            raise Rejected(f"Line {row.line} can't be read. {row.problem}")
+        if row.cells:
+            yield f"line {row.line}", dict(zip(names, row.cells, strict=True))
 
 
 def _gpx(lines: Iterable[str]) -> Iterator[Record]:
@@ -291,8 +253,8 @@ def _gpx(lines: Iterable[str]) -> Iterator[Record]:
     parser.StartElementHandler, parser.EndElementHandler = start, end
     parser.CharacterDataHandler, parser.EntityDeclHandler = text.append, refuse_entity
     try:
-        for line in lines:
-            parser.Parse(line)
+        for number, line in enumerate(dropwhile(str.isspace, lines)):
+            parser.Parse(line if number else line.lstrip())
             yield from records
             records.clear()
         parser.Parse("", True)

@@ -5,7 +5,7 @@ Checked by: tests/systems/logistics/cli/test_logistics.py
 
 import click
 
-from ropewalk.cli import ServeOptions, partitions_option, reporting, run_services, serve_options
+from ropewalk.cli import ServeOptions, encoding_option, partitions_option, reporting, run_services, serve_options
 from ropewalk.core import PARTITIONS_MAX
 from ropewalk.errors import Rejected
 
@@ -27,6 +27,7 @@ from ropewalk.errors import Rejected
     help="Number of partitions of the stage notices. It can't be changed later.",
 )
 @click.option("--mqtt", metavar="mqtt://HOST:PORT", help="MQTT server to which OwnTracks apps report.")
+@encoding_option("The encoding of trackers' queries and forms")
 @click.option("--stages", metavar="NAME,NAME", help="Run only these stages of the pipeline.  [default: all]")
 @click.option(
     "--follow",
@@ -102,7 +103,7 @@ from ropewalk.errors import Rejected
 @serve_options(engine="sqlite:logistics-data")
 def logistics(
     *, partitions: int, arrival_partitions: int, notice_partitions: int,
-    mqtt: str | None, stages: str | None, elsewhere: tuple[str, ...],
+    mqtt: str | None, encoding: str | None, stages: str | None, elsewhere: tuple[str, ...],
     keep_days: int, keep_gb: int, accept_missed: bool, max_accuracy: int, max_speed: int, border: int,
     keep_tracks_days: int | None, keep_visits_days: int | None, keep_shipments_days: int | None,
     map_tiles: str | None, map_attribution: str | None, place: ServeOptions, as_json: bool,
@@ -126,6 +127,7 @@ def logistics(
             stages=stages.split(",") if stages else (),
             elsewhere=urls,
             mqtt=mqtt or "",
+            encoding=encoding,
             tiles=Tiles(map_tiles, map_attribution or "") if map_tiles else None,
             events_kept=EventsKept(keep_days * 86_400, keep_gb * 10**9),
             accept_missed=accept_missed,

@@ -10,10 +10,10 @@ from typing import TypeVar
 
 import msgspec
 
-from ropewalk.core import to_utf_8
 from ropewalk.http import bad_request
 from ropewalk.systems.logistics.tracks.limits import DEVICE_CHARACTERS_MAX
 from ropewalk.systems.logistics.tracks.messages import Fix
+from ropewalk.text import decode
 
 T = TypeVar("T")
 
@@ -61,7 +61,7 @@ def decoded(decoder: "msgspec.json.Decoder[T]", body: bytes) -> T:
     except (ValueError, RecursionError):
         pass
     try:
-        return decoder.decode(to_utf_8(body))
+        return decoder.decode(decode(body))
     except (ValueError, RecursionError) as error:
         raise bad_request(f"The report can't be read: {error}") from error
 

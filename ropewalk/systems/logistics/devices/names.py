@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from functools import lru_cache
 from typing import Any, Final
 
-from ropewalk.core import spreadsheet_cells
+from ropewalk.text import spreadsheet_cells
 
 KNOT: Final = 1852 / 3600
 """A knot in metres a second."""

@@ -13,7 +13,7 @@ Checked by: tests/systems/logistics/devices/test_formats.py
 import re
 from datetime import datetime
 from typing import Any, Final
-from urllib.parse import parse_qsl
+from urllib.parse import unquote_to_bytes
 
 import msgspec
 
@@ -36,6 +36,7 @@ from ropewalk.systems.logistics.devices.names import KNOT, SPEED_UNITS, fields_n
 from ropewalk.systems.logistics.devices.traccar import fixes_in_forwarded
 from ropewalk.systems.logistics.timestamps import ms_in_any, ms_in_text, without_rollover
 from ropewalk.systems.logistics.tracks.messages import Fix
+from ropewalk.text import UnreadableText, decode_blocks
 
 _NOT_VALID: Final = ("0", "false")
 _LATITUDE: Final = re.compile(rb'"(?:lat|latitude|coordinates)"\s*:\s*(?!\s|null)', re.IGNORECASE)
@@ -82,21 +83,15 @@ def _ignore(_: Fix) -> None:
 
 
 def fixes_in_form(
-    body: bytes, *, now_ms: int, on_invalid: OnInvalid = _ignore, on_ignored: OnIgnored = discard_ignored
+    body: bytes,
+    *,
+    now_ms: int,
+    encoding: str | None = None,
+    on_invalid: OnInvalid = _ignore,
+    on_ignored: OnIgnored = discard_ignored,
 ) -> list[Fix]:
-    """Parse the OsmAnd fix in a form body, like `fixes_in_query`."""
-    try:
-        query = body.decode()
-    except UnicodeDecodeError:
-        query = body.decode("latin-1")
-    return fixes_in_query(query.strip(), now_ms=now_ms, on_invalid=on_invalid, on_ignored=on_ignored)
-
-
-def fixes_in_query(
-    query: str, *, now_ms: int, on_invalid: OnInvalid = _ignore, on_ignored: OnIgnored = discard_ignored
-) -> list[Fix]:
-    """Parse the OsmAnd fix in a query string, if it has a valid position. Raises Problem (400) if unreadable."""
-    given = _given_in(query)
+    """Parse the OsmAnd fix in a form or query, if it has a valid position. Raises Problem (400) if unreadable."""
+    given = _given_in(body.strip(), encoding)
     if "timestamp" not in given or "lon" not in given:
         given = _with_usual_names(given)
     device = given.get("id") or given.get("deviceid") or ""
@@ -149,22 +144,29 @@ def _speed_unit(given: dict[str, str]) -> float:
     return SPEED_UNITS[name]
 
 
-def _given_in(query: str) -> dict[str, str]:
+def _given_in(query: bytes, encoding: str | None) -> dict[str, str]:
     """Parse a query or form. Most have no encoded characters, and take a fast path in a third of the time."""
-    if "%" in query or "+" in query:
-        try:
-            return dict(parse_qsl(query, keep_blank_values=True, errors="strict"))
-        except UnicodeDecodeError:
-            # Old clients send Latin-1. If what isn't UTF-8 were replaced, two names could become one.
-            return dict(parse_qsl(query, keep_blank_values=True, encoding="latin-1"))
-    return {name: value for name, _, value in [each.partition("=") for each in query.split("&")]}
+    if query.isascii() and b"%" not in query and b"+" not in query:
+        return {name: value for name, _, value in [each.partition("=") for each in query.decode().split("&")]}
+    pairs = [each.partition(b"=") for each in query.replace(b"+", b" ").split(b"&")]
+    try:
+        return {_text(name, encoding): _text(value, encoding) for name, _, value in pairs}
+    except UnreadableText as error:
+        raise bad_request(f"The report can't be read. {error}") from error
+
+
+def _text(quoted: bytes, encoding: str | None) -> str:
+    if (content := unquote_to_bytes(quoted) if b"%" in quoted else quoted).isascii():
+        return content.decode()
+    return "".join(decode_blocks([content], encoding, option="up logistics --encoding "))
 
 
 def fixes_in_json(
     body: bytes,
     *,
     now_ms: int,
-    query: str = "",
+    query: bytes = b"",
+    encoding: str | None = None,
     on_invalid: OnInvalid = _ignore,
     on_ignored: OnIgnored = discard_ignored,
 ) -> list[Fix]:
@@ -177,7 +179,7 @@ def fixes_in_json(
         return fixes_in_forwarded(body, now_ms=now_ms, on_invalid=on_invalid, on_ignored=on_ignored)
     device = str(report.device_id)
     if not device:
-        given = _given_in(query)
+        given = _given_in(query, encoding)
         device = given.get("id") or given.get("deviceid") or ""
     check_device(device)
     single = report.location if isinstance(report.location, list) else [report.location]

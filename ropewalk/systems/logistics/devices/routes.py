@@ -10,6 +10,7 @@ Promise:    a successful response means that the fixes are durable. Resent fixes
 Checked by: tests/systems/logistics/devices/test_routes.py, tests/systems/logistics/devices/test_formats.py
 """
 
+import re
 from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime
 from functools import partial
@@ -23,13 +24,13 @@ from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 
 from ropewalk.access import IN_HANDLER, Caller, check_owner, count_batch, verified_caller
-from ropewalk.core import to_utf_8
 from ropewalk.host import now_ns
 from ropewalk.http import (
     CallOptions,
     IgnoredElement,
     bad_request,
     body_of,
+    charset_of,
     check_size,
     cross_site_problem,
     deadline_s_of,
@@ -48,8 +49,12 @@ from ropewalk.systems.logistics.timestamps import all_ms_in
 from ropewalk.systems.logistics.tracks.ingest import add_fixes, discard_fixes
 from ropewalk.systems.logistics.tracks.limits import DEVICE_CHARACTERS_MAX, UPLOAD_BYTES_MAX
 from ropewalk.systems.logistics.tracks.messages import REPORTED, Added, Fix, Table
+from ropewalk.text import UnreadableText, decode
 
 _NDJSON: Final = "application/x-ndjson"
+_JSON_OBJECT: Final = re.compile(rb"[\xef\xbb\xbf\xfe\xff\0\s]*\{")
+"""The beginning of a JSON report, which may have a byte-order mark."""
+
 _GROUP: Final = "devices"
 _TERMS: Final = (DEADLINE_PARAMETER, PRIORITY_PARAMETER)
 """The declared parameters of the device routes, all of them headers.
@@ -107,7 +112,7 @@ def _lines_with_position(body: bytes) -> list[Line]:
     """Parse NDJSON fixes line by line, accepting other apps' field names and skipping lines without a position."""
     lines = []
     without_time: dict[str, Line] = {}
-    for number, line in enumerate(to_utf_8(body).splitlines(), start=1):
+    for number, line in enumerate(_in_utf_8(body).splitlines(), start=1):
         if line.strip():
             try:
                 given = msgspec.convert(with_own_names(_RECORD.decode(line)), Line, strict=False)
@@ -129,6 +134,13 @@ def _lines_with_position(body: bytes) -> list[Line]:
     return lines
 
 
+def _in_utf_8(body: bytes, encoding: str | None = None) -> bytes:
+    try:
+        return decode(body, encoding, option="charset=").encode()
+    except UnreadableText as error:
+        raise bad_request(f"{error} Nothing of the upload was added.") from error
+
+
 def _table_of(lines: Sequence[Line], now_ms: int) -> Table:
     rows = np.empty(len(lines), REPORTED)
     rows["time_ms"] = all_ms_in([line.time for line in lines], now_ms=now_ms)
@@ -147,34 +159,38 @@ def _table_of(lines: Sequence[Line], now_ms: int) -> Table:
 # The HTTP routes at which devices report their fixes, each in its own format.
 
 
-async def _by_query(tracks: ServiceHandle, http: Request) -> Response:
+async def _by_query(encoding: str | None, tracks: ServiceHandle, http: Request) -> Response:
     if not http.scope["query_string"] and "text/html" in (header(http, b"accept") or ""):
         # Somebody looks at what is here.
         return RedirectResponse(service_link(http.scope, "/docs"))
     if problem := cross_site_problem(http.scope):
         raise problem
-    return await _report(tracks, http, fixes_in_form, http.scope["query_string"])
+    return await _report(tracks, http, fixes_in_form, http.scope["query_string"], encoding)
 
 
-async def _by_body(tracks: ServiceHandle, http: Request) -> Response:
+async def _by_body(encoding: str | None, tracks: ServiceHandle, http: Request) -> Response:
     body, query = await body_of(http), http.scope["query_string"]
     if b'"_type"' in body and b'"uniqueId"' not in body:
         # An OwnTracks app whose URL lacks /pub, as Traccar has it.
         return await _owntracks_message(tracks, http, body)
     is_in_query = b"lat=" in query and b'"latitude"' not in body
-    if to_utf_8(body).lstrip().startswith(b"{") and not is_in_query:
-        return await _report(tracks, http, partial(fixes_in_json, query=query.decode("latin-1")), body)
+    if _JSON_OBJECT.match(body) and not is_in_query:
+        return await _report(tracks, http, partial(fixes_in_json, query=query), body, encoding)
     if body.lstrip().startswith((b"[", b"<", b"--")) and not is_in_query:
         raise bad_request("The body is neither a form nor a JSON object. To upload many fixes, use /fixes.")
     # If both have a name, the later one counts.
-    return await _report(tracks, http, fixes_in_form, body.strip() + b"&" + query)
+    return await _report(tracks, http, fixes_in_form, body.strip() + b"&" + query, charset_of(http) or encoding)
 
 
-async def _report(tracks: ServiceHandle, http: Request, parse: Callable[..., list[Fix]], content: bytes) -> Response:
+async def _report(
+    tracks: ServiceHandle, http: Request, parse: Callable[..., list[Fix]], content: bytes, encoding: str | None
+) -> Response:
     """Add the GPS fixes of a report, or list its fix as rejected if the device has marked it as not valid."""
     invalid: list[Fix] = []
     ignored: dict[IgnoredElement, str] = {}
-    fixes = parse(content, now_ms=_now_ms(), on_invalid=invalid.append, on_ignored=ignored.__setitem__)
+    fixes = parse(
+        content, now_ms=_now_ms(), encoding=encoding, on_invalid=invalid.append, on_ignored=ignored.__setitem__
+    )
     if invalid:
         _check_devices(verified_caller(http), (each.device for each in (*invalid, *fixes)))
         added = await discard_fixes(tracks, invalid, deadline_s=deadline_s_of(http), priority=priority_of(http))
@@ -205,6 +221,8 @@ async def _owntracks_message(tracks: ServiceHandle, http: Request, body: bytes) 
 
 async def _upload(tracks: ServiceHandle, http: Request) -> Response:
     body = await body_of(http, bytes_max=UPLOAD_BYTES_MAX)
+    if (charset := charset_of(http)) and charset.lower() != "utf-8":
+        body = _in_utf_8(body, charset)
     terms = CallOptions(deadline_s=deadline_s_of(http), priority=priority_of(http), caller=verified_caller(http))
     return json_response(await add_lines(tracks, body, terms, http=http))
 
@@ -246,36 +264,40 @@ _reporting: Final = partial(
     Operation, parameters=_TERMS, group=_GROUP, needs="write", owner={"device": IN_HANDLER}, key_in_query=True
 )
 
-DEVICE_OPERATIONS: Final[Sequence[Operation]] = (
-    _reporting(
-        method="GET",
-        path="/",
-        summary="Report a fix by id, lat, lon, timestamp, speed, bearing and altitude, as OsmAnd does",
-        handler=_by_query,
-        answer={JSON: Added},
-    ),
-    _reporting(
-        method="POST",
-        path="/",
-        summary="Report fixes in the JSON of Traccar's clients or its forwarding, or as a query or form like the GET",
-        handler=_by_body,
-        body={JSON: dict},
-        answer={JSON: Added},
-    ),
-    _reporting(
-        method="POST",
-        path="/pub",
-        summary="Report a fix, as OwnTracks does in its HTTP mode",
-        handler=_from_owntracks,
-        body={JSON: dict},
-        answer={JSON: list},
-    ),
-    _reporting(
-        method="POST",
-        path="/fixes",
-        summary="Upload fixes, one JSON object a line",
-        handler=_upload,
-        body={_NDJSON: Line},
-        answer={JSON: Added},
-    ),
-)
+
+def device_operations(encoding: str | None = None) -> Sequence[Operation]:
+    """Return the routes for devices. `encoding` is that of queries and forms."""
+    return (
+        _reporting(
+            method="GET",
+            path="/",
+            summary="Report a fix by id, lat, lon, timestamp, speed, bearing and altitude, as OsmAnd does",
+            handler=partial(_by_query, encoding),
+            answer={JSON: Added},
+        ),
+        _reporting(
+            method="POST",
+            path="/",
+            summary="Report fixes in the JSON of Traccar's clients or its forwarding, or as a query or form like "
+            "the GET",
+            handler=partial(_by_body, encoding),
+            body={JSON: dict},
+            answer={JSON: Added},
+        ),
+        _reporting(
+            method="POST",
+            path="/pub",
+            summary="Report a fix, as OwnTracks does in its HTTP mode",
+            handler=_from_owntracks,
+            body={JSON: dict},
+            answer={JSON: list},
+        ),
+        _reporting(
+            method="POST",
+            path="/fixes",
+            summary="Upload fixes, one JSON object a line",
+            handler=_upload,
+            body={_NDJSON: Line},
+            answer={JSON: Added},
+        ),
+    )

@@ -1,6 +1,6 @@
 """A parser for untrusted XML, with size limits and without network access or entity expansion.
 
-A message is UTF-8, UTF-16, or in a western encoding that it declares. Document types are refused, so only XML's five
+A message is UTF-8, or has a byte-order mark, or declares its encoding. Document types are refused, so only XML's five
 built-in entities exist. Bytes, elements, depth and name lengths are limited. Comments and processing instructions are
 dropped.
 
@@ -13,23 +13,20 @@ from typing import Final, cast
 
 from lxml import etree
 
-from ropewalk.core import to_utf_8
 from ropewalk.systems.payments.iso20022.faults import Fault, MessageRefused
 from ropewalk.systems.payments.iso20022.limits import DEPTH_MAX, ELEMENTS_MAX, MESSAGE_BYTES_MAX, NAME_CHARS_MAX
+from ropewalk.text import UnreadableText, decode, xml_encoding
 
 _SMALLER: Final = "no accepted message is so large: send one payment in each message"
 _DOCUMENT_TYPE: Final = "<!DOCTYPE"
 _DECLARATION: Final = re.compile(r"(\s*)<\?xml\s[^>]*>")
-_ENCODING: Final = re.compile(rb"""\s*<\?xml\s[^>]*encoding\s*=\s*["']([\w.-]{1,40})["']""")
-_WESTERN: Final = {"iso-8859-1": "cp1252", "windows-1252": "cp1252", "iso-8859-15": "iso-8859-15"}
-"""The codec for each declared single-byte encoding. Windows labels cp1252 as ISO-8859-1."""
 
 
 def parse(content: bytes, *, bytes_max: int = MESSAGE_BYTES_MAX, elements_max: int = ELEMENTS_MAX) -> etree._Element:
     """Return the root element of a message. Raises MessageRefused if it is not XML, or not allowed."""
     if len(content) > bytes_max:
         raise _refused(0, f"the message has {len(content)} bytes, and {bytes_max} are allowed", _SMALLER)
-    text = _text_of(to_utf_8(content))
+    text = _text_of(content)
     if _DOCUMENT_TYPE in text:
         line = text.count("\n", 0, text.index(_DOCUMENT_TYPE)) + 1
         raise _refused(line, "there is a document type", f"remove {_DOCUMENT_TYPE} and its entities")
@@ -45,15 +42,9 @@ def parse(content: bytes, *, bytes_max: int = MESSAGE_BYTES_MAX, elements_max: i
 def _text_of(content: bytes) -> str:
     """Decode a message and remove its XML declaration, which may follow blank lines."""
     try:
-        text = content.decode()
-    except UnicodeDecodeError as error:
-        declared = _ENCODING.match(content)
-        encoding = _WESTERN.get(declared[1].decode().lower()) if declared else None
-        if encoding is None:
-            line = content.count(b"\n", 0, error.start) + 1
-            what = f"byte {error.start} (0x{content[error.start]:02x}) is not UTF-8"
-            raise _refused(line, what, "save the message in UTF-8") from error
-        text = content.decode(encoding, "replace")
+        text = decode(content, xml_encoding(content))
+    except UnreadableText as error:
+        raise _refused(error.line, str(error).partition(". ")[0], "save the message in UTF-8") from error
     return _DECLARATION.sub(r"\1", text, count=1) if _DECLARATION.match(text) else text
 
 

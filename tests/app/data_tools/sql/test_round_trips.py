@@ -153,7 +153,10 @@ def test_what_one_tool_prints_another_reads_unchanged(cli, database, tmp_path, t
     file = folder / f"{uuid4()}.{'jsonl' if 'json' in tool else 'csv'}"
     file.write_bytes(printed(cli, database, tool, folder))
     options = ["--dialect", "postgresql"] * tool.endswith(("--raw", "COPY"))
-    for reader in ("import", "put"), ("repair", "Thing", "--reason", "a test", "--yes", "--file"):
+    for reader in (
+        ("import", "put", "--again"),
+        ("repair", "Thing", "--reason", "a test", "--yes", "--overwrite", "--file"),
+    ):
         reset.call_sync([Thing(each.id) for each in rows])
         cli(*reader, file, *options)
         assert all_things.call_sync() == expected, reader

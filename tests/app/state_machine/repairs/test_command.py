@@ -107,6 +107,25 @@ def test_a_row_that_changes_right_after_the_query_is_skipped(served, monkeypatch
     assert served.totals() == {7, 25}
 
 
+@pytest.mark.parametrize("kind", ["csv", "jsonl"])
+def test_a_repair_from_an_export_skips_the_rows_that_have_changed_since(served, tmp_path, kind):
+    def repair(*options, code):
+        return served.cli("repair", "Invoice", "--file", *options, "--reason", "a test", "--yes", code=code)
+
+    served.cli("export", "--format", kind, "--output", folder := tmp_path / "export")
+    served.bill.call_sync([Invoice(3, total=Decimal(7))])
+    file, moved = folder / f"Invoice.{kind}", tmp_path / "moved"
+    for each in file, moved:
+        each.write_bytes(file.read_bytes().replace(b"12.50", b"13.00"))
+    assert "--export" in repair(moved, code=1)
+    assert served.totals() == {7, Decimal("12.50")}
+    for options in [file], [moved, "--export", folder]:
+        assert repair(*options, code=1).count("row_changed") == 1
+        assert served.totals() == {7, 13}
+    repair(moved, "--overwrite", code=0)
+    assert served.totals() == {13}
+
+
 def test_a_value_that_floating_point_makes_wrong_is_refused(served):
     def repair(value, code=0):
         statement = f"select id, {value} as total from Invoice"

@@ -10,9 +10,9 @@ from ropewalk.systems.commerce.catalogue.cells import (
     cents_of,
     marked,
     number_kept,
-    text_of,
     truth_of,
     units_of,
+    unmarked,
 )
 
 
@@ -92,14 +92,14 @@ def test_a_number_that_a_spreadsheet_has_replaced_is_refused(text: str) -> None:
 )
 def test_text_that_a_spreadsheet_would_change_is_marked(text: str) -> None:
     assert marked(text) == f"'{text}"
-    assert text_of(f"'{text}") == text
+    assert unmarked(f"'{text}") == text
 
 
 @pytest.mark.parametrize("text", ["", "123", "TRUE", "T-shirt", "'tis", "2XL", "May", "Décor", "ROSES-12"])
 def test_other_text_stays_as_it_is(text: str) -> None:
-    assert marked(text) == text_of(text) == text
+    assert marked(text) == unmarked(text) == text
 
 
 @given(st.text().map(str.strip) | st.from_regex(r"'{0,3}[=0-9.a-z]{0,5}", fullmatch=True))
 def test_every_text_is_read_back(text: str) -> None:
-    assert text_of(marked(text)) == text
+    assert unmarked(marked(text)) == text

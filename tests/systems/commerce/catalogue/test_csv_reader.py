@@ -9,9 +9,8 @@ from unicodedata import normalize
 import pytest
 
 from ropewalk.http.problems import Problem
+from ropewalk.systems.commerce.catalogue.csv_files import lines_of
 from ropewalk.systems.commerce.catalogue.csv_reader import Reading
-from ropewalk.systems.commerce.catalogue.csv_rows import Table
-from ropewalk.systems.commerce.catalogue.importer import lines_of
 from ropewalk.systems.commerce.catalogue.limits import (
     BATCH_BYTES,
     BATCH_ROWS,
@@ -81,13 +80,12 @@ def _european(text: str) -> str:
     "content",
     [
         OLD.encode("utf-8-sig"),
-        OLD.encode("cp1252"),
         OLD.encode("utf-16"),
-        OLD.encode("utf-16-be"),
+        ("\ufeff" + OLD).encode("utf-16-be"),
         OLD.replace("\n", "\r\n").replace("Soft,\r\n", "Soft,\n").encode(),
         _new_headings(OLD).encode(),
         OLD.replace("Variant SKU", " variant sku ").encode(),
-        _european(OLD).encode("cp1252"),
+        _european(OLD).encode(),
         OLD.replace("Soft,", "Soft").replace(",", "\t").replace("Soft", "Soft,").encode("utf-16"),
         OLD.replace("00123", "'00123").encode(),
         normalize("NFD", OLD).encode(),
@@ -149,7 +147,7 @@ def test_quotes_that_are_not_closed_cost_no_more_than_the_file_is_long(line: str
     reading = read("Handle,Title,SKU,Price\n" + line * (2_000_000 // (len(line) + 60)))
     assert products(reading) == []
     assert reading.errors
-    assert reading._table.work < 20_000_000
+    assert reading._work < 20_000_000
 
 
 def test_lines_that_are_skipped_are_counted_in_an_error() -> None:
@@ -162,7 +160,7 @@ def test_lines_that_are_skipped_are_counted_in_an_error() -> None:
 @pytest.mark.parametrize("line", ["\n", "tee,,\n", 'b","\n', "x" * 500_000 + "\n", '"' + "\n" * 9_000 + '",,,1\n'])
 def test_others_get_a_turn_while_nothing_is_imported(line: str) -> None:
     reading = read("Handle,Title,SKU,Price\n" + line * (5_000_000 // (len(line) + 60 * line.count("\n"))))
-    done = [reading._table.work for _ in reading.batches()]
+    done = [reading._work for _ in reading.batches()]
     assert max(after - before for before, after in pairwise([0, *done])) < 3 * BATCH_BYTES
 
 
@@ -190,12 +188,27 @@ def test_products_without_a_good_row_are_not_all_kept() -> None:
     assert len(reading._begun) == WAITING_ROWS
 
 
-def test_a_file_that_is_damaged_in_the_middle_is_read_up_to_there() -> None:
-    rows = "".join(f"tee,Shirt,tee-{number},1.00\n" for number in range(100))
-    reading = read(f"Handle,Title,SKU,Price\n{rows}".encode() + b"x" * (LINE_BYTES_MAX + 1_000_000))
-    (tee,) = products(reading)
-    assert len(tee.variants) == 100
-    assert [(error.line, "not imported" in error.message) for error in reading.errors] == [(102, True)]
+@pytest.mark.parametrize(
+    ("damage", "cause"),
+    [(b"x" * (LINE_BYTES_MAX + 1), "A line has more"), (b"\xa3", "line 1002 .* charset=")],
+    ids=["long", "byte"],
+)
+def test_a_file_that_is_damaged_in_the_middle_is_refused(damage: bytes, cause: str) -> None:
+    rows = "".join(f"tee,Shirt,tee-{number},1.00\n" for number in range(1_000))
+    with pytest.raises(Problem, match=cause):
+        products(read(f"Handle,Title,SKU,Price\n{rows}".encode() + damage))
+
+
+def test_a_row_of_totals_is_no_product() -> None:
+    assert errors("Title,SKU,Price\nTotal Recall,dvd,5.00\nTotal,,5.00\n") == [(3, "")]
+
+
+@pytest.mark.parametrize(
+    ("columns", "title"), [("Vendor,Type", "'-5 off"), ("Variant title,Inventory tracker", "-5 off")]
+)
+def test_a_text_keeps_its_apostrophe_outside_the_shops_own_export(columns: str, title: str) -> None:
+    (tee,) = products(read(f"Handle,Title,SKU,Price,{columns}\ntee,'-5 off,'007,1.00,,\n"))
+    assert (tee.title, tee.variants[0].sku) == (title, "007")
 
 
 def test_rows_of_a_product_need_not_be_together() -> None:
@@ -241,12 +254,3 @@ def test_errors_are_counted_when_there_are_too_many_to_list() -> None:
     reading = read("Handle,SKU,Price\n" + "tee,tee,none\n" * (ERRORS_MAX + 5))
     products(reading)
     assert (len(reading.errors), reading.unlisted) == (ERRORS_MAX, 5)
-
-
-@pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
-@pytest.mark.parametrize("space", ["", " ", "\t", "\u00a0", "\u3000", "\x1f"])
-def test_a_row_has_the_same_cells_with_and_without_quotes(space: str, end: str) -> None:
-    cells = [f"{space}mug", f"Mug{space}", space, f"{space}9.00{space}"]
-    lines = ["Handle,Title,SKU,Price", ",".join(cells), "", ",".join(f'"{each}"' for each in cells)]
-    table = Table(lines_of(io.BytesIO(end.join(lines).encode())))
-    assert list(table.rows()) == [(2, ["mug", "Mug", "", "9.00"]), (3, []), (4, ["mug", "Mug", "", "9.00"])]

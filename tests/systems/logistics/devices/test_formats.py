@@ -4,13 +4,17 @@ import pytest
 
 from ropewalk.errors import Rejected
 from ropewalk.http.problems import Problem
-from ropewalk.systems.logistics.devices.osmand import fixes_in_form, fixes_in_json, fixes_in_query
+from ropewalk.systems.logistics.devices.osmand import fixes_in_form, fixes_in_json
 from ropewalk.systems.logistics.devices.owntracks import fixes_in_message
 from ropewalk.systems.logistics.devices.routes import fixes_in_lines
 from ropewalk.systems.logistics.tracks.messages import Fix
 
 NOW = 1_700_000_000_000
 AT = 1_401_873_011_000
+
+
+def fixes_in_query(query: str, *, now_ms: int) -> list[Fix]:
+    return fixes_in_form(query.encode(), now_ms=now_ms)
 
 
 @pytest.mark.parametrize(
@@ -168,11 +172,13 @@ def test_one_bad_line_refuses_the_upload_and_is_named(line: str) -> None:
         fixes_in_lines(upload.encode(), now_ms=NOW)
 
 
-def test_names_in_latin_1_stay_apart() -> None:
-    for asked in ("id=M%FCller&lat=1&lon=2", "id=M%C3%BCller&lat=1&lon=2"):
-        assert fixes_in_query(asked, now_ms=NOW) == [Fix("Müller", NOW, 1, 2)]
-    for body in ("id=Möller&lat=1&lon=2".encode("latin-1"), "id=Möller&lat=1&lon=2".encode()):
-        assert fixes_in_form(body, now_ms=NOW) == [Fix("Möller", NOW, 1, 2)]
+@pytest.mark.parametrize("name", [b"M%FCller", b"M\xfcller"])
+def test_a_name_that_is_not_utf_8_needs_its_encoding(name: bytes) -> None:
+    form = b"id=%b&lat=1&lon=2" % name
+    assert fixes_in_form(form, now_ms=NOW, encoding="latin-1") == [Fix("Müller", NOW, 1, 2)]
+    assert fixes_in_query("id=M%C3%BCller&lat=1&lon=2", now_ms=NOW) == [Fix("Müller", NOW, 1, 2)]
+    with pytest.raises(Problem, match="--encoding"):
+        fixes_in_form(form, now_ms=NOW)
 
 
 @pytest.mark.parametrize("name", ["time", "timestamp", "fixTime", "recorded_at"])
@@ -214,7 +220,7 @@ def test_a_week_rollover_is_corrected_but_an_old_time_is_kept() -> None:
 def test_a_position_is_read_or_refused_but_never_dropped() -> None:
     location = '{"timestamp": 1401873011, "coords": {"latitude": 1, "longitude": 2}}'
     batch = f'{{"locations": [{location}, {location}]}}'.encode()
-    assert fixes_in_json(batch, now_ms=NOW, query="id=van") == [Fix("van", AT, 1, 2)] * 2
+    assert fixes_in_json(batch, now_ms=NOW, query=b"id=van") == [Fix("van", AT, 1, 2)] * 2
     assert fixes_in_query("id=van&latitude=1&lng=2&time=1401873011", now_ms=NOW) == [Fix("van", AT, 1, 2)]
     for body in (
         b'{"device_id": "van", "lat": 1, "lon": 2}',

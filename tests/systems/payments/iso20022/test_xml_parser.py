@@ -38,8 +38,8 @@ def test_an_entity_that_is_not_declared_is_refused() -> None:
 
 
 def test_what_is_not_utf_8_is_refused() -> None:
-    assert refused(b"<a>\n\xff</a>") == (2, "byte 4 (0xff) is not UTF-8")
-    assert refused(b'<?xml version="1.0" encoding="Shift_JIS"?>\n<a>\x83</a>') == (2, "byte 46 (0x83) is not UTF-8")
+    assert refused(b"<a>\n\xff</a>") == (2, "The byte 0xff on line 2 is not UTF-8")
+    assert refused(b'<?xml version="1.0" encoding="Shift_JIS"?>\n<a>\x83</a>')[0] == 2
 
 
 DECLARED = '<?xml version="1.0" encoding="{}"?>\n<a>Jos\u00e9</a>'
@@ -49,7 +49,7 @@ DECLARED = '<?xml version="1.0" encoding="{}"?>\n<a>Jos\u00e9</a>'
     "content",
     [
         DECLARED.format("UTF-16").encode("utf-16"),
-        DECLARED.format("UTF-8").encode("utf-16-le"),
+        DECLARED.format("UTF-16").encode(),
         DECLARED.format("ISO-8859-1").encode("latin-1"),
         DECLARED.format("Windows-1252").encode("cp1252"),
         DECLARED.format("iso-8859-15").encode("iso-8859-15"),
@@ -65,8 +65,9 @@ def test_blank_lines_before_the_declaration_are_counted() -> None:
     assert refused(b'\n\n<?xml version="1.0"?>\n<a>&s;</a>')[0] == 4
 
 
-def test_a_declaration_of_another_encoding_changes_nothing() -> None:
-    assert parse('<?xml version="1.0" encoding="ISO-8859-1"?><a>é</a>'.encode()).text == "é"
+def test_the_declaration_names_the_encoding() -> None:
+    assert parse('<?xml version="1.0" encoding="windows-1250"?><a>Łódź</a>'.encode("cp1250")).text == "Łódź"
+    assert refused(LAUGHS.decode().encode("utf-16")) == (2, "there is a document type")
 
 
 def test_a_mark_of_the_byte_order_is_left_out() -> None:

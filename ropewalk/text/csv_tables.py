@@ -1,0 +1,202 @@
+"""A CSV file as a header and rows. The delimiter and the header are those with which the caller knows most names.
+
+    titles, blank rows, comments, a repeated header, spaces around a cell       skipped
+    wrong quotes, or a stray quote that swallows later rows                     refused
+    more or fewer cells than both the header and the other rows                 refused
+    a row of totals                                                             refused
+
+Promise:    no cell is shifted or merged silently. Reading takes linear time, and memory for a few rows.
+Checked by: tests/text/test_csv_tables.py
+"""
+
+import csv
+import re
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import chain, islice
+from typing import Final
+
+import msgspec
+
+from ropewalk.core.limits import COMMAND_BYTES_MAX
+
+_HEADER_WITHIN: Final = 50
+"""The most lines of titles and comments above the header."""
+
+_SAMPLE_LINES: Final = 250
+"""How many lines at the start of a file show the usual number of cells."""
+
+_ROW_CHARS_MAX: Final = 2 * COMMAND_BYTES_MAX
+"""A row is a command at most, whose quotes are written twice. This also stops a quote that is never closed."""
+
+_DELIMITERS: Final = ",;\t|"
+_LINE_END: Final = re.compile(r"\r\n?|\n")
+_COMMENT: Final = re.compile(r"#(?![0-9])|```$")
+_FIGURE: Final = re.compile(r"[-+\u2212]?[$€£¥]?[0-9][0-9.,'\s]*[$€£¥]?")
+_TOTALS: Final = frozenset(
+    f"{kind}{word}{colon}"
+    for kind in ("", "grand ", "sub", "sub-")
+    for word in ("total", "totals", "totale", "totaal", "sum", "summe", "gesamt")
+    for colon in ("", ":")
+)
+_QUOTE_IT: Final = 'Put the cell in quotes, and write each quote in it twice ("").'
+
+
+class CsvRow(msgspec.Struct, gc=False):
+    """A row by its first line, and its source `text`. It has a cell for each column, or none if it is skipped.
+
+    If it has a `problem`, its cells are only a guess.
+    """
+
+    line: int
+    text: str
+    cells: list[str]
+    problem: str = ""
+
+
+class CsvTable:
+    """One pass over a file's lines. `score` counts the known names in a header. With none, `header` is empty."""
+
+    def __init__(self, lines: Iterable[str], score: Callable[[list[str]], int]) -> None:
+        rest, beginning, size = iter(lines), list[str](), 0
+        for text in islice(rest, _SAMPLE_LINES):
+            beginning.append(text)
+            if (size := size + len(text)) > _ROW_CHARS_MAX:
+                break
+        csv.field_size_limit(max(csv.field_size_limit(), _ROW_CHARS_MAX))
+        known, self.line, self.delimiter = max(
+            (
+                (score(_cells(text, delimiter)), number, delimiter)
+                for number, text in enumerate(beginning[:_HEADER_WITHIN], 1)
+                for delimiter in _DELIMITERS
+            ),
+            key=lambda each: each[0],
+            default=(0, 0, ","),
+        )
+        self.header_text = beginning[self.line - 1].rstrip("\r\n") if known else ""
+        self.header = _cells(self.header_text, self.delimiter)
+        self._widths = _usual_widths(self.header, _records(beginning[self.line :], self.delimiter))
+        self._lines = chain(beginning[self.line :], rest)
+        mark = re.escape(self.delimiter)
+        self._cell = re.compile(rf'(?:^|{mark})(?: *(")[^"]*(?:""[^"]*)*"|[^{mark}]*)')
+
+    def rows(
+        self, *, is_verbatim: bool = False, trusts_quotes: bool = False, lines_max: int = _ROW_CHARS_MAX
+    ) -> Iterator[CsvRow]:
+        """Yield the rows below the header. In a file that `is_verbatim`, every character counts.
+
+        With `trusts_quotes`, a cell in quotes may have lines that look like rows.
+        """
+        delimiter, header, number, taken = self.delimiter, self.header, self.line, list[str]()
+        dialect = csv.reader((), delimiter=delimiter, skipinitialspace=not is_verbatim, strict=True).dialect
+
+        def row_lines() -> Iterator[str]:
+            size = 0
+            yield taken[0]
+            for text in self._lines:
+                taken.append(text)
+                if (size := size + len(text)) > _ROW_CHARS_MAX or len(taken) > lines_max:
+                    raise csv.Error("the row is too long")
+                yield text
+
+        for source in self._lines:
+            number += 1
+            text = source.rstrip("\r\n")
+            if '"' not in text:
+                # `split` is several times as fast as `csv`.
+                cells = text.split(delimiter)
+                if not is_verbatim and (" " in text or not text.isprintable()):
+                    cells = list(map(str.strip, cells))
+                yield self._checked(CsvRow(number, source, cells), is_verbatim)
+                continue
+            taken[:] = [source]
+            try:
+                cells = next(csv.reader(row_lines(), dialect))
+            except csv.Error as error:
+                yield from self._after_error(number, taken, str(error), is_verbatim)
+            else:
+                row = CsvRow(number, "".join(taken), cells if is_verbatim else list(map(str.strip, cells)))
+                if len(taken) > 1 and len(header) > 1 and not trusts_quotes and _looks_merged(cells, delimiter):
+                    row.problem = f"A quote joins the lines up to {number + len(taken) - 1}, which look like rows. "
+                    row.problem += _QUOTE_IT
+                yield row if row.problem else self._checked(row, is_verbatim)
+            number += len(taken) - 1
+
+    def quoted(self, row: CsvRow) -> Sequence[int]:
+        """Return the places of a row's cells that are in quotes. Before Python 3.12, `csv` doesn't tell."""
+        return [at for at, quote in enumerate(self._cell.findall(row.text)) if quote] if '"' in row.text else ()
+
+    def _checked(self, row: CsvRow, is_verbatim: bool) -> CsvRow:
+        cells, width = row.cells, len(self.header)
+        if not is_verbatim:
+            label = cells[0] or next(filter(None, cells), "")
+            is_comment = len(cells) == 1 and _COMMENT.match(label) and (width > 1 or label == "```")
+            # Files that were joined may each have a byte-order mark.
+            is_header = width > 1 and cells[-1] == self.header[-1] and cells[1:] == self.header[1:]
+            if not label or is_comment or (is_header and cells[0].strip('\ufeff"') == self.header[0]):
+                return CsvRow(row.line, row.text, [])
+            if label.lower() in _TOTALS and (others := [*filter(None, cells)][1:]):
+                row.problem = "This looks like a row of totals. Remove it." * all(map(_FIGURE.fullmatch, others))
+        if len(cells) == width:
+            return row
+        if cells == [""]:
+            row.cells = []
+        elif len(cells) in self._widths and not any(cells[width:]):
+            row.cells = cells[:width] + [""] * (width - len(cells))
+        elif not row.problem:
+            row.problem = f"The row has {len(cells)} cells, and the header has {width}. " + (
+                f"If a value contains {self.delimiter!r}, put it in quotes."
+                if len(cells) > width
+                else "Add the missing ones, unless the file is cut off."
+            )
+        return row
+
+    def _after_error(self, number: int, lines: list[str], cause: str, is_verbatim: bool) -> Iterator[CsvRow]:
+        """Yield a row with wrong quotes, and then the lines that it has swallowed, if each is a whole row."""
+        problem = f"The quotes are wrong ({cause}). {_QUOTE_IT}"
+        guess, later = _cells(lines[0], self.delimiter), list[CsvRow]()
+        for line, text in enumerate(lines[1:], number + 1):
+            cells = _cells(text, self.delimiter, is_strict=True, is_verbatim=is_verbatim)
+            if text.strip() and len(cells) not in self._widths:
+                problem += f" The next {len(lines) - 1} lines were not imported either."
+                yield CsvRow(number, "".join(lines), guess, problem)
+                return
+            later.append(self._checked(CsvRow(line, text, cells or [""]), is_verbatim))
+        yield CsvRow(number, lines[0], guess, problem)
+        yield from later
+
+
+def _cells(text: str, delimiter: str, *, is_strict: bool = False, is_verbatim: bool = False) -> list[str]:
+    """Return the cells of a single line, or none if it is invalid."""
+    try:
+        cells = next(csv.reader([text], delimiter=delimiter, skipinitialspace=not is_verbatim, strict=is_strict), [])
+    except csv.Error:
+        return []
+    return cells if is_verbatim else list(map(str.strip, cells))
+
+
+def _records(lines: list[str], delimiter: str) -> list[list[str]]:
+    try:
+        return [cells for cells in csv.reader(lines, delimiter=delimiter, skipinitialspace=True) if any(cells)]
+    except csv.Error:
+        return []
+
+
+def _usual_widths(header: list[str], sample: list[list[str]]) -> set[int]:
+    """Return the numbers of cells that a row may have: that of the header, and that of most rows."""
+    named = max((place for place, name in enumerate(header, 1) if name), default=0)
+    counts = Counter(map(len, sample))
+    widths = {len(header), named}
+    widths.update(width for width, count in counts.most_common(1) if count > max(1, counts[len(header)]))
+    # Some programs leave out the empty cells at the end of each row.
+    short = sum(count for width, count in counts.items() if width < named)
+    if short >= max(2, len(sample) / 2) and all(cells[-1] for cells in sample):
+        widths.update(range(1, named))
+    return widths
+
+
+def _looks_merged(cells: list[str], delimiter: str) -> bool:
+    """Return True if most lines of a row would have as many cells as the row, without the quotes that join them."""
+    lines = _LINE_END.split(delimiter.join(cell if _LINE_END.search(cell) else "" for cell in cells))
+    rows: int = sum(line.count(delimiter) == len(cells) - 1 for line in lines)
+    return rows > 1 and 2 * rows > len(lines) - lines.count("")

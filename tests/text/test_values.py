@@ -1,0 +1,54 @@
+"""A number or a date has one reading, or is refused."""
+
+from decimal import Decimal
+
+import pytest
+
+from ropewalk.text import AmbiguousDate, AmbiguousNumber, iso_moment, parse_number
+
+
+@pytest.mark.parametrize("text", ["-1.234,50", "-1,234.5", "\u22121\u00a0234,5", "-1'234.50", "-1.2345e3"])
+def test_a_number_is_read_as_each_country_writes_it(text: str) -> None:
+    assert parse_number(text) == Decimal("-1234.5")
+
+
+def test_three_digits_after_one_mark_need_the_decimal_mark() -> None:
+    with pytest.raises(AmbiguousNumber, match=r"1234 or 1\.234"):
+        parse_number("1,234")
+    assert [parse_number("1,234", mark) for mark in ".,"] == [1234, Decimal("1.234")]
+
+
+@pytest.mark.parametrize("text", ["", ".", "-", "e3", "1.2.3", "1_000", "nan", "\u0661", "9" * 999])
+def test_other_text_is_no_number(text: str) -> None:
+    with pytest.raises(ValueError, match="not a number"):
+        parse_number(text)
+
+
+@pytest.mark.parametrize(
+    ("text", "offset"),
+    [
+        ("2026/12/1 3:15\u202fPM", ""),
+        ("1.12.2026 15:15:00 +0100", "+01:00"),
+        ("Dec 1, 2026 3:15 PM", ""),
+        ("1 December 2026 at 15:15", ""),
+        ("01-DEC-2026 15:15 UTC", "+00:00"),
+        ("Tue Dec 01 2026 15:15:00 GMT+0100", "+01:00"),
+        ("Tue, 01 Dec 2026 15:15:00 -0500", "-05:00"),
+    ],
+)
+def test_a_time_is_read_in_each_spelling(text: str, offset: str) -> None:
+    assert iso_moment(text) == f"2026-12-01T15:15:00{offset}"
+
+
+def test_the_order_of_day_and_month_is_not_guessed() -> None:
+    with pytest.raises(AmbiguousDate):
+        iso_moment("01/02/2026")
+    assert [iso_moment("01/02/2026", order)[:10] for order in ("dmy", "mdy")] == ["2026-02-01", "2026-01-02"]
+
+
+@pytest.mark.parametrize(
+    "text", ["Dec 2026", "3 Dec", "3 Dec 26", "1.2.26", "3 Dec 2026 15:15 EST", "31 Feb 2026", "1/2/2026 at 5", "may"]
+)
+def test_a_date_that_lacks_a_part_is_refused(text: str) -> None:
+    with pytest.raises(ValueError, match=r"not a date|needs a"):
+        iso_moment(text)
