@@ -41,7 +41,8 @@ class Network:
         """Open banks, and return their routing numbers. Those without their own books have no accounts."""
         banks = [routing_of((99_300_000 if own_books else 99_400_000) + number) for number in range(count)]
         for bank in banks:
-            self.call("POST", "/institutions", json={"routing": bank, "name": "BANK", "own_books": own_books})
+            body = {"routing": bank, "name": "BANK", "own_books": own_books, "debit_cap_cents": None}
+            self.call("POST", "/institutions", json=body)
         return banks
 
     def submit(self, content: bytes) -> None:

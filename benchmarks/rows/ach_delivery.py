@@ -52,9 +52,8 @@ async def _round(setting: Setting, name: str, entries: int) -> tuple[float, floa
         httpx.AsyncClient(base_url=url, timeout=120, headers={"ropewalk-deadline": "60"}) as http,
     ):
         for bank in samples.INSTITUTIONS:
-            await http.post(
-                "/institutions", json={"routing": bank.routing_number, "name": bank.name, "own_books": True}
-            )
+            body = {"routing": bank.routing_number, "name": bank.name, "own_books": True, "debit_cap_cents": None}
+            await http.post("/institutions", json=body)
         began_s, used_s = time.perf_counter(), time.process_time()
         with patch.object(settlement, "deliver", timed), patch.object(background_work, "deliver", timed, create=True):
             (await http.post("/files", content=content)).raise_for_status()

@@ -118,7 +118,7 @@ payments instant fetch 1
 payments instant inbox 991000122
 payments instant omnibus 991000122
 payments instant payments
-payments instant policy 991000122 1 --who ann
+payments instant policy 991000122 1 --recalls ask --who ann
 payments instant send examples/ach/payroll.ach
 payments instant show 1
 coordination lease jobs/a

@@ -114,7 +114,7 @@ class Transfers(msgspec.Struct, frozen=True):
 
 
 class AchFile(msgspec.Struct, frozen=True):
-    """An ACH file to submit. `repeats` handles duplicate batches: warn, hold, or None for the default."""
+    """An ACH file to submit. `repeats` handles duplicate batches: hold, which is the default, or warn."""
 
     content: bytes
     repeats: str | None = None

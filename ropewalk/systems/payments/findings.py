@@ -58,7 +58,7 @@ def ach_findings(state: State, log: str, now_ns: int) -> Iterator[Finding]:
             "ach_held",
             log,
             f"ACH entries that wait for a decision in {log}: {state.held_entries.waiting:,}.",
-            "They fit several original entries.",
+            "They fit several original entries, or are marked for OFAC.",
             "See `ropewalk payments ach held-entries`, then use `ropewalk payments ach match`.",
         )
     for bank in banks_beyond_cap(state.ledger, state.directory):

@@ -47,7 +47,7 @@ async def show(service: ServiceHandle) -> Panel:
         Fact(
             "Entries held for a decision",
             str(ambiguous),
-            "They fit several original entries." if ambiguous else "",
+            "They fit several original entries, or are marked for OFAC." if ambiguous else "",
             bool(ambiguous),
         ),
         Fact("Entries waiting to settle", f"{waiting:,}"),

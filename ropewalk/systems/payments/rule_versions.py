@@ -8,7 +8,7 @@ Checked by: tests/systems/payments/processing/test_rules.py
 
 from typing import Final
 
-RULES: Final = 12
+RULES: Final = 13
 """The newest version of the payments rules."""
 
 FIRST_RULES: Final = 1
@@ -150,3 +150,18 @@ IGNORED_FIELDS_ARE_REPORTED: Final = 12
 
 ACH_YIELDS_TO_CARDS: Final = 12
 """From this version, steps of ACH work are shorter for some seconds after each card command."""
+
+NAMED_RETURNS_COUNT: Final = 13
+"""From this version, a camt.029 may name a return, which counts towards its amount even if it preceded the recall."""
+
+REPORTS_SHOW_POSTING: Final = 13
+"""From this version, a payment's pacs.002 says ACWP or BLCK until the creditor's bank has credited its customer."""
+
+DOCUMENTS_ARE_ARCHIVED: Final = 13
+"""From this version, the XML of instant payments is stored on disk for the retention period, instead of in memory."""
+
+CARD_TERMS_ARE_HONOURED: Final = 13
+"""From this version, a card request's account type is checked, and a reversal may omit the fee or the rate."""
+
+ACH_FILES_ARE_SCREENED: Final = 13
+"""From this version, a file for another operator or with foreign amounts is refused, and OFAC suspects are held."""

@@ -68,8 +68,9 @@ def payments_with(
     """Return the payments service with `shards` shards, chains and webhooks.
 
     ISO 20022 messages are validated against `schemas`, if given. With `holds_repeats`, an ACH file that duplicates a
-    batch of an earlier file is held for an operator. With `retention_days`, ACH files are deleted so long after their
-    last entry has settled or was returned.
+    recent batch is held for an operator even if its sender allows the repeat. With `retention_days`, ACH files are
+    deleted so long after their last entry has settled or was returned, and the XML of instant payments so long after
+    it arrived.
     """
     if retention_days is not None and retention_days not in range(RETENTION_DAYS_MIN, RETENTION_DAYS_MAX + 1):
         raise Rejected(

@@ -55,7 +55,7 @@ def test_payments_survives_the_replacement_of_every_machine(tmp_path):
         node.post("/ledger/transfers", [{"id": str(number + 1), **transfer}])
         message = INSTANT.replace(f"{UETR}01", f"{UETR}{number:02}").replace("HARBOR0001", f"HARBOR{number:04}")
         node.ask("POST", "/instant/messages", content=message, headers={"Content-Type": "application/xml"})
-        node.post("/files", content=PAYROLL.replace("0900A", f"09{number:02}A"))
+        node.post("/files?repeats=warn", content=PAYROLL.replace("0900A", f"09{number:02}A"))
         windows.append(node.post("/windows", {"through_ns": 2**62})["window"])
         until_sync(lambda: node.get(f"/windows/{windows[-1]}")["closed_ns"], every_s=PAUSE_S)
 
@@ -92,7 +92,6 @@ def test_payments_survives_the_replacement_of_every_machine(tmp_path):
         first.kill()
         first.wipe()
         cluster.start_node(first)
-        first.wait_healthy()
-        until_sync(lambda: "card_key" in first.attention(), every_s=PAUSE_S)
-        cluster.nodes[1].wait_for("/cluster", "The card key of node-0")
-        assert "card_key" not in cluster.nodes[1].attention()
+        assert until_sync(first.process.poll, every_s=PAUSE_S) == 1
+        assert "There is no card key" in first.disk.with_suffix(".log").read_text()
+        assert not (first.work / "card.key").exists()

@@ -93,6 +93,7 @@ class Move(IntEnum):
     CARD_RETURN = 75
     CARD_ADJUSTMENT = 76
     CARD_MERCHANT = 77
+    CARD_STATED = 78
     REVERSAL = 80
     SHARD_POST = 96
     SHARD_VOID = 97

@@ -21,7 +21,7 @@ class OpenInstitution(Command, frozen=True):
     """Open a bank with its settlement, clearing and suspense account.
 
     With `own_books`, the bank keeps its customers' accounts itself, and all its ACH entries post to one account,
-    `OMNIBUS`. `debit_cap_cents` is its first net debit cap.
+    `OMNIBUS`. `debit_cap_cents` is its first net debit cap, or null for no limit. `own_books` requires it.
     """
 
     routing: str

@@ -13,8 +13,10 @@ Checked by: tests/systems/payments/cards/test_stories.py, test_properties.py
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
+from msgspec import UNSET
+
 from ropewalk.systems.payments.banks.accounts import USD
-from ropewalk.systems.payments.banks.directory import Restriction
+from ropewalk.systems.payments.banks.directory import AccountKind, Restriction
 from ropewalk.systems.payments.cards import postings
 from ropewalk.systems.payments.cards.commands import Answer, Authorise
 from ropewalk.systems.payments.cards.duplicates import Sent, sent_all
@@ -23,10 +25,11 @@ from ropewalk.systems.payments.cards.merchants import merchant_rows
 from ropewalk.systems.payments.cards.postings import Code, Entry, Made, Named, Purpose, transfer_id
 from ropewalk.systems.payments.cards.reasons import Reason
 from ropewalk.systems.payments.cards.state import Card, Programme, State
+from ropewalk.systems.payments.cards.stated_amounts import stated_rows
 from ropewalk.systems.payments.ledger.guards import Room
 from ropewalk.systems.payments.ledger.layout import TransferFlags
 from ropewalk.systems.payments.ledger.statuses import TransferStatus
-from ropewalk.systems.payments.rule_versions import CARD_CHECKS_ARE_FREE, HOLDS_ADD_UP
+from ropewalk.systems.payments.rule_versions import CARD_CHECKS_ARE_FREE, CARD_TERMS_ARE_HONOURED, HOLDS_ADD_UP
 
 CURRENCY: Final = str(USD)
 
@@ -44,6 +47,11 @@ _BY_STATE: Final = {
     "stolen": Reason.CARD_STOLEN,
 }
 
+_BY_KINDS: Final[Mapping[tuple[str, int], Reason]] = {
+    ("checking", AccountKind.SAVINGS): Reason.NO_CHECKING_ACCOUNT,
+    ("savings", AccountKind.CHECKING): Reason.NO_SAVINGS_ACCOUNT,
+}
+"""The reason to decline, by the kind that the cardholder has chosen and that of the card's account."""
 
 _BY_GUARD: Final = {
     TransferStatus.DEBIT_ACCOUNT_FROZEN: Reason.ACCOUNT_RESTRICTED,
@@ -70,7 +78,7 @@ class Case(NamedTuple):
 
 
 class Means(NamedTuple):
-    """The data that card authorisation checks: balances, limits and restrictions, by account id.
+    """The data that card authorisation checks: balances, limits, restrictions and kinds, by account id.
 
     `month` is the current month, YYMM. `rules` is the rules version of the record being applied.
     `former_expiries` are those of `State`.
@@ -82,6 +90,7 @@ class Means(NamedTuple):
     month: str
     rules: int
     former_expiries: Mapping[int, Sequence[str]] = {}
+    kinds: Mapping[int, int] = {}
 
 
 class Ruling(NamedTuple):
@@ -116,8 +125,9 @@ def authorise_all(state: State, cases: Sequence[Case], *, time_ns: int) -> list[
     for case in cases:
         answer = answer_again(case, known)
         ruling = Ruling(answer) if answer else _ruling(case, means, time_ns=time_ns)
-        if case.command.merchant and not answer and Reason(ruling.answer.reason).is_approval:
-            ruling = ruling._replace(references=[*ruling.references, *_merchant(state, case)])
+        has_details = case.command.merchant or case.command.stated_minor is not UNSET
+        if has_details and not answer and Reason(ruling.answer.reason).is_approval:
+            ruling = ruling._replace(references=[*ruling.references, *_details(state, case)])
         rulings.append(ruling._replace(references=[*ruling.references, *_pointers(case)]))
     postings.create_judged(state.ledger, [entry for ruling in rulings for entry in ruling.entries], time_ns=time_ns)
     rows = [row for ruling in rulings for row in ruling.references]
@@ -141,10 +151,12 @@ def _sent(state: State, cases: Sequence[Case], *, time_ns: int) -> Sequence[Case
     return [case._replace(sent=next(names)) if case.command.stamp and case.named else case for case in cases]
 
 
-def _merchant(state: State, case: Case) -> Sequence[Entry]:
+def _details(state: State, case: Case) -> Sequence[Entry]:
+    """Return the rows that store an approved message's merchant and stated amount."""
     if case.key is None or case.programme is None:
         return ()
-    return merchant_rows(state, case.command.merchant, case.key, case.programme.institution)
+    command, key, institution = case.command, case.key, case.programme.institution
+    return [*merchant_rows(state, command.merchant, key, institution), *stated_rows(state, command, key, institution)]
 
 
 def _pointers(case: Case) -> Sequence[Entry]:
@@ -197,12 +209,14 @@ def objection_to_more(state: State, card: Card | None, *, held: int, amount: int
 
 def _means(state: State, accounts: Mapping[int, int], *, time_ns: int) -> Means:
     """Look up balances, limits and restrictions in one batch. `accounts` maps ids to slots."""
-    restrictions = state.directory.accounts["restriction"][list(accounts.values())].tolist()
+    slots = list(accounts.values())
+    restrictions = state.directory.accounts["restriction"][slots].tolist()
     restricted = {account: each not in _LETS_PAY for account, each in zip(accounts, restrictions, strict=True)}
     month = postings.month_of(time_ns)
     room = postings.rooms(state.ledger, list(accounts), time_ns=time_ns)
     spendable = postings.available(state.ledger, list(accounts))
-    return Means(spendable, room, restricted, month, state.rules, state.former_expiries)
+    kinds = dict(zip(accounts, state.directory.accounts["kind"][slots].tolist(), strict=True))
+    return Means(spendable, room, restricted, month, state.rules, state.former_expiries, kinds)
 
 
 def _ruling(case: Case, means: Means, *, time_ns: int) -> Ruling:
@@ -258,6 +272,8 @@ def _objection_to_card(case: Case, means: Means, *, time_ns: int) -> Reason | No
     if card is None or case.account is None:
         return Reason.UNKNOWN_CARD
     reason = _objection_to_state(card, case.account, means, expires=command.expires)
+    if reason is None and command.account_kind and means.rules >= CARD_TERMS_ARE_HONOURED:
+        reason = _BY_KINDS.get((command.account_kind, means.kinds[case.account]))
     if reason is not None or (command.verifies and means.rules >= CARD_CHECKS_ARE_FREE):
         return reason
     reason = _objection_to_sum(card, command.amount_minor, command.amount_minor, time_ns=time_ns)

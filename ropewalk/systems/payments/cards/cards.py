@@ -17,6 +17,8 @@ from typing import Final
 
 import msgspec
 import numpy as np
+from msgspec import UNSET
+from msgspec.structs import replace
 
 from ropewalk.core import PartitionId, Received, Saved, encode_value, log_name
 from ropewalk.errors import Rejected
@@ -48,7 +50,7 @@ from ropewalk.systems.payments.cards.stand_in import Forward
 from ropewalk.systems.payments.cards.state import Card, Programme, State
 from ropewalk.systems.payments.ledger.ledger import Ledger
 from ropewalk.systems.payments.parts import Outgoing, Part
-from ropewalk.systems.payments.rule_versions import BINS_MAY_BE_LONG
+from ropewalk.systems.payments.rule_versions import BINS_MAY_BE_LONG, CARD_TERMS_ARE_HONOURED
 
 
 class Cards(Part):
@@ -144,6 +146,12 @@ class Cards(Part):
                 raise Rejected(f"{type(unknown).__name__} is no command about cards")
 
     def _stand_in(self, command: card_commands.StandIn, time_ns: int) -> Answer:
+        if self.state.rules < CARD_TERMS_ARE_HONOURED:
+            # A stand-in stores and forwards the message, and this record's leader has not read these fields.
+            movement = replace(command.movement, stated_minor=UNSET)
+            if isinstance(movement, card_commands.Authorise):
+                movement = replace(movement, account_kind=UNSET)
+            command = replace(command, movement=movement)
         answer, forward = self.state.stand_ins.decide(command, rules=self.state.rules, time_ns=time_ns)
         self._tell(forward)
         return answer
@@ -162,6 +170,7 @@ class Cards(Part):
 
 CARD_STATES: Final = ("active", "blocked", "lost", "stolen")
 
+OTHER_KEY: Final = Refused("other_key", "These cards were issued with another card key. Use the file of that key.")
 UNKNOWN_CARD: Final = Refused("unknown_card", "no card has this number: issue it first")
 UNKNOWN_TOKEN: Final = Refused("unknown_card", "The bank has no card with this token. Its list of cards shows them.")
 
@@ -204,7 +213,7 @@ def issue_cards(state: State, command: IssueCards) -> CardsDone | Refused:
     if not 1 <= len(command.cards) <= CARDS_ISSUED_MAX:
         return Refused("cards", f"a command issues 1 to {CARDS_ISSUED_MAX} cards: split them")
     if state.key_check not in (b"", command.key_check):
-        return Refused("other_key", "These cards were issued with another card key. Use the file of that key.")
+        return OTHER_KEY
     fresh: dict[bytes, Card] = {}
     for new in command.cards:
         issued = _issued(state, new)

@@ -95,7 +95,13 @@ class Origin(msgspec.Struct, frozen=True, array_like=True):
     trace: str
 
 
-class Payment(Command, frozen=True):
+class Billed(Command, frozen=True, kw_only=True):
+    """A message with the cardholder's `amount_minor`. `stated_minor` is field 4, if a fee or a rate changes it."""
+
+    stated_minor: Amount | msgspec.UnsetType = msgspec.UNSET
+
+
+class Payment(Billed, frozen=True):
     """The fields shared by authorisations, completions and refunds."""
 
     origin: Origin
@@ -115,6 +121,7 @@ class Authorise(Payment, frozen=True):
     - `stamp`: local time, type and terminal, which stay the same when a message is resent with a new time.
     - `verifies`: a zero-amount check that the card is valid.
     - `merchant`: the name for statements.
+    - `account_kind`: checking or savings, if the cardholder has chosen one.
     """
 
     expires: str = ""
@@ -124,6 +131,7 @@ class Authorise(Payment, frozen=True):
     stamp: str = ""
     verifies: bool = False
     merchant: str | msgspec.UnsetType = msgspec.UNSET
+    account_kind: str | msgspec.UnsetType = msgspec.UNSET
 
 
 class Complete(Payment, frozen=True):
@@ -149,7 +157,7 @@ class Refund(Payment, frozen=True):
     merchant: str | msgspec.UnsetType = msgspec.UNSET
 
 
-class Reverse(Command, frozen=True):
+class Reverse(Billed, frozen=True):
     """A reversal of the card message `original`. If that message arrives later, it has no effect."""
 
     original: Origin

@@ -26,6 +26,7 @@ from ropewalk.systems.payments.cards.merchants import merchant_rows, merchants_o
 from ropewalk.systems.payments.cards.postings import Code, Entry, Made, Purpose, transfer_id
 from ropewalk.systems.payments.cards.reasons import Reason
 from ropewalk.systems.payments.cards.state import Card, Programme, State
+from ropewalk.systems.payments.cards.stated_amounts import stated_rows
 from ropewalk.systems.payments.ledger.layout import TransferFlags
 from ropewalk.systems.payments.ledger.statuses import TransferStatus
 from ropewalk.systems.payments.rule_versions import (
@@ -78,9 +79,9 @@ def complete(state: State, command: Complete, *, time_ns: int) -> Answer:
     if reason.is_approval:
         held_by = None if isinstance(hold, Reason) else postings.message_key(hold.id)
         merchant = command.merchant or ("" if held_by is None else merchants_of(state, [held_by])[0])
-        postings.create_judged(
-            state.ledger, merchant_rows(state, merchant, key, programme.institution), time_ns=time_ns
-        )
+        rows = merchant_rows(state, merchant, key, programme.institution)
+        rows += stated_rows(state, command, key, programme.institution)
+        postings.create_judged(state.ledger, rows, time_ns=time_ns)
         return Answer(reason, command.amount_minor, postings.approval_of(key))
     row = refused(command, key, programme.institution, reason, rules=state.rules)
     if row.id not in known:

@@ -1,7 +1,8 @@
 """The comparison of a node's card key with the keys that the stored cards were issued with.
 
 A shard records a key's fingerprint with its first card, and issues none with another key. So a node recognises all of
-a shard's cards, or none. The comparison only reads: a node that starts with a new key leaves no trace in the data.
+a shard's cards, or none. A node with another key is refused at its start. If the first card is issued after that,
+the node needs attention, and issues no cards.
 
 Checked by: tests/systems/payments/cards/test_key_watch.py
 """
@@ -12,15 +13,64 @@ from contextlib import asynccontextmanager, suppress
 from typing import Final, NoReturn
 
 from ropewalk.core import Finding, decode_value
-from ropewalk.errors import RopewalkError
+from ropewalk.errors import NotAccepted, Rejected, RopewalkError
 from ropewalk.host import open_tasks
-from ropewalk.runtime import Node, ServiceHandle
-from ropewalk.storage import ANY_STALENESS
+from ropewalk.runtime import Node, ServiceHandle, ask_each
+from ropewalk.storage import ANY_STALENESS, STRONG
 from ropewalk.systems.payments.cards.commands import ListKeyFingerprints, encode_query
-from ropewalk.systems.payments.cards.tokens import CardKey
+from ropewalk.systems.payments.cards.tokens import CardKey, CardKeyFile
 
 _POLL_S: Final = 2.0
 """How often to ask a shard without cards, since another node may issue the first."""
+
+_ANSWER_S: Final = 3.0
+"""How long a comparison waits for a shard. A node must start while one is down."""
+
+_CREATION_S: Final = 60.0
+"""How long a node without a key waits for all shards, which may be electing their first leaders."""
+
+
+async def admit_key(service: ServiceHandle, key: CardKeyFile) -> None:
+    """Create a missing key if no shard has cards. Raises Rejected if the cards were issued with another key."""
+    shards = await _fingerprints(service, deadline_s=_ANSWER_S if key.is_open else _CREATION_S)
+    recorded = [each for shard in shards for each in shard or ()]
+    advice = "Copy the key file of the node that issued them, and name it with --cards-key FILE."
+    if key.is_open:
+        if recorded and key.check not in recorded:
+            raise Rejected(
+                f"The card key in {key.path} is not the one that the stored cards were issued with. Its fingerprint "
+                f"is {key.check.hex()}, and theirs {recorded[0].hex()}. {advice}"
+            )
+    elif recorded:
+        raise Rejected(f"There is no card key in {key.path.absolute()}, but the data has cards. {advice}")
+    elif None in shards:
+        raise Rejected(
+            f"There is no card key in {key.path.absolute()}, and a shard that may have cards does not answer. Copy "
+            "the key file of another node, or start again when all shards answer."
+        )
+    else:
+        key.open()
+
+
+async def is_other_key(service: ServiceHandle, key: CardKey) -> bool:
+    """Return True if the shards that answer have cards, and none of them was issued with `key`."""
+    recorded = [each for shard in await _fingerprints(service, deadline_s=_ANSWER_S) for each in shard or ()]
+    return bool(recorded) and key.check not in recorded
+
+
+async def _fingerprints(service: ServiceHandle, *, deadline_s: float) -> list[list[bytes] | None]:
+    """Return each shard's fingerprints, or None if it does not answer."""
+
+    async def ask(shard: int) -> list[bytes] | None:
+        query = encode_query(ListKeyFingerprints())
+        try:
+            read = await service.partitions[shard].read(query, level=STRONG, deadline_s=deadline_s)
+        except NotAccepted:
+            return None
+        fingerprints: list[bytes] = decode_value(read.answer, list[bytes])
+        return fingerprints
+
+    return await ask_each(service.partitions, ask)
 
 
 @asynccontextmanager

@@ -25,6 +25,7 @@ from typing import Final
 
 import msgspec
 
+from ropewalk.systems.payments.cards.billing import BILLING_FIELDS, bill_of
 from ropewalk.systems.payments.cards.codec import Fields, Malformed
 from ropewalk.systems.payments.cards.commands import (
     Answer,
@@ -52,6 +53,9 @@ _PURCHASES: Final = ("00", "01", "09")
 
 _REFUNDS: Final = "20"
 """The processing code that pays a cardholder back."""
+
+_ACCOUNT_KINDS: Final = {"10": "savings", "20": "checking"}
+"""The account types (3) that are checked. Terminals send the others, such as credit, for any card."""
 
 _APPROVED: Final = ("", "00", "08", "10", "11", "16", "85")
 """Values of field 39 in an advice which mean that the transaction was approved."""
@@ -115,50 +119,70 @@ def reject_fields(malformed: Malformed) -> Fields | None:
     return fields
 
 
-def movement_of(fields: Mapping[str, str], key: CardKey, *, partial: Flag | None = None) -> Movement | Reason:
+def movement_of(
+    fields: Mapping[str, str], key: CardKey, *, partial: Flag | None = None, includes_fee: bool = False
+) -> Movement | Reason:
     """Convert a card message to a command for the issuer, or to a `Reason` if no issuer is needed.
 
-    Raises Malformed, naming the field.
+    `partial` and `includes_fee` come from the specification. Raises Malformed, naming the field.
     """
     message_type = fields["t"]
     if message_type not in AUTHORISATIONS | FINANCIALS | REVERSALS:
         return Reason.UNSUPPORTED
     number, expires = _card(fields)
-    amount = int(_digits(fields, "4", longest=12))
+    amount = field_4 = int(_digits(fields, "4", longest=12))
     origin = Origin(_institution(fields, "32"), _digits(fields, "7", exactly=10), _digits(fields, "11", exactly=6))
     currency = _needed(fields, "49")
     token, shown, reference = key.token(number), masked(number), fields.get("37", "").strip()
-    if message_type in REVERSALS:
-        if fields.get("95", "")[:12].strip("0 "):
-            replacement = _digits({**fields, "95": fields["95"][:12]}, "95", exactly=12)
-            return ReversePart(_original(fields), token, shown, amount, currency, int(replacement))
-        return Reverse(_original(fields), token, shown, amount, currency)
-    kind = _digits(fields, "3", exactly=6)[:2]
+    is_reversal, is_advice, replacement = message_type in REVERSALS, message_type[2] == "2", None
+    if not BILLING_FIELDS.isdisjoint(fields):
+        is_refund = fields.get("3", "").startswith(_REFUNDS)
+        amount, currency, replacement = bill_of(
+            fields, is_refund=is_refund, is_reversal=is_reversal, includes_fee=includes_fee
+        )
+    if replacement is not None and not is_reversal and (is_advice or is_completion(fields)):
+        amount = replacement
+    stated = msgspec.UNSET if amount == field_4 else field_4
+    if is_reversal:
+        if replacement is not None:
+            return ReversePart(_original(fields), token, shown, amount, currency, replacement, stated_minor=stated)
+        return Reverse(_original(fields), token, shown, amount, currency, stated_minor=stated)
+    processing_code = _digits(fields, "3", exactly=6)
+    kind = processing_code[:2]
     if kind not in (*_PURCHASES, _REFUNDS):
         return Reason.TRANSACTION_UNKNOWN
-    is_advice = message_type[2] == "2"
     if is_advice and fields.get("39", "") not in _APPROVED:
         # It tells of a refusal: nothing is held, so there is nothing to do but to take note.
         return Reason.APPROVED
     posts, stamp = message_type in FINANCIALS, _stamp(fields)
     merchant = _merchant(fields) or msgspec.UNSET
     if kind == _REFUNDS:
-        return Refund(origin, token, shown, amount, currency, reference, posts, is_advice, stamp, merchant)
-    if posts and ("38" in fields or "90" in fields):
+        return Refund(
+            origin, token, shown, amount, currency, reference, posts, is_advice, stamp, merchant, stated_minor=stated
+        )
+    if is_completion(fields):
         original = _original(fields) if "90" in fields else None
         return Complete(
             origin, token, shown, amount, currency, reference, original, is_advice, stamp, may_exceed=True,
-            merchant=merchant,
+            merchant=merchant, stated_minor=stated,
         )  # fmt: skip
     return Authorise(
         origin, token, shown, amount, currency, reference, expires,
         posts=posts,
-        takes_part=not is_advice and partial is not None and partial.holds(fields),
+        # The response gives an approved part in field 4, so it must be that field's amount.
+        takes_part=not is_advice and partial is not None and partial.holds(fields) and amount == field_4,
         is_decided=is_advice,
         stamp=stamp,
         verifies=amount == 0 and not posts,
         merchant=merchant,
+        account_kind=_ACCOUNT_KINDS.get(processing_code[2:4], msgspec.UNSET),
+        stated_minor=stated,
     )  # fmt: skip
+
+
+def is_completion(fields: Mapping[str, str]) -> bool:
+    """Return True for a financial message that names an authorisation."""
+    return fields["t"] in FINANCIALS and ("38" in fields or "90" in fields)
 
 
 def card_number_of(fields: Mapping[str, str]) -> str:

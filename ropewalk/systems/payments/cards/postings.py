@@ -73,6 +73,7 @@ class Purpose(IntEnum):
     RETURN = Move.CARD_RETURN
     ADJUSTMENT = Move.CARD_ADJUSTMENT
     MERCHANT = Move.CARD_MERCHANT
+    STATED = Move.CARD_STATED
 
 
 class Code(IntEnum):

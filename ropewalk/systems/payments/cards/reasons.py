@@ -41,6 +41,8 @@ class Reason(IntEnum):
     OVER_DAY_COUNT = 19, "65", "too many today"
     ACCOUNT_OVER_LIMIT = 20, "61", "over limit of account"
     ACCOUNT_OVER_COUNT = 21, "65", "too many of account"
+    NO_CHECKING_ACCOUNT = 22, "52", "no checking account"
+    NO_SAVINGS_ACCOUNT = 23, "53", "no savings account"
 
     NO_AMOUNT = 30, "13", "no amount"
     OTHER_CURRENCY = 31, "12", "other currency"

@@ -21,6 +21,7 @@ from ropewalk.systems.payments.cards.merchants import merchant_rows
 from ropewalk.systems.payments.cards.postings import Code, Entry, Made, Purpose, transfer_id
 from ropewalk.systems.payments.cards.reasons import Reason
 from ropewalk.systems.payments.cards.state import Programme, State
+from ropewalk.systems.payments.cards.stated_amounts import stated_rows
 
 _PURPOSES: Final = (Purpose.MOVEMENT, Purpose.REFUSAL, Purpose.UNDO)
 """The transfers to look up for a message."""
@@ -56,7 +57,8 @@ def refund(state: State, command: Refund, *, time_ns: int) -> Answer:
         token=postings.token_number(command.token), asked=command.amount_minor,
     )  # fmt: skip
     merchant = merchant_rows(state, command.merchant, key, programme.institution)
-    postings.create_judged(state.ledger, [row, *merchant], time_ns=time_ns)
+    stated = stated_rows(state, command, key, programme.institution)
+    postings.create_judged(state.ledger, [row, *merchant, *stated], time_ns=time_ns)
     return _approval(command, key)
 
 

@@ -22,6 +22,7 @@ from ropewalk.systems.payments.cards.limits import PARTIAL_REVERSALS_MAX
 from ropewalk.systems.payments.cards.postings import Code, Entry, Made, Purpose, create, transfer_id
 from ropewalk.systems.payments.cards.reasons import Reason
 from ropewalk.systems.payments.cards.state import Programme, State
+from ropewalk.systems.payments.cards.stated_amounts import as_billed
 from ropewalk.systems.payments.ledger.layout import TransferFlags
 from ropewalk.systems.payments.ledger.statuses import TransferStatus
 from ropewalk.systems.payments.rule_versions import CHECKS_GIVE_NOTHING_BACK, HOLDS_ADD_UP
@@ -48,6 +49,7 @@ def reverse(state: State, command: Reverse, *, time_ns: int) -> Answer:
     known = postings.found(state.ledger, [movement, undo, refused])
     if movement in known:
         made = known[movement]
+        command = as_billed(state, command, made, key)
         reason = _adjust(state, command, made, programme, key=key, time_ns=time_ns)
         if reason is not None:
             return Answer(reason)

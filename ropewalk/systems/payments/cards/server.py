@@ -28,7 +28,6 @@ from prometheus_client import Counter, Gauge
 from ropewalk.access import Guard, check_permission
 from ropewalk.errors import Rejected
 from ropewalk.host import open_tasks
-from ropewalk.http import IgnoredElement, report_ignored
 from ropewalk.net import (
     CertificateGate,
     TcpConnection,
@@ -44,13 +43,13 @@ from ropewalk.systems.payments.cards import limits, messages
 from ropewalk.systems.payments.cards.codec import Codec, Fields, Malformed, Read
 from ropewalk.systems.payments.cards.commands import Answer, Movement
 from ropewalk.systems.payments.cards.framing import Frames, described, framed
-from ropewalk.systems.payments.cards.ignored import EFFECTS, ignored_fields, warning_words
 from ropewalk.systems.payments.cards.issuers import Issuers
 from ropewalk.systems.payments.cards.key_watch import watching_key
 from ropewalk.systems.payments.cards.masking import shown
 from ropewalk.systems.payments.cards.reasons import Reason
-from ropewalk.systems.payments.cards.specification import SignOn, Specification
+from ropewalk.systems.payments.cards.specification import SECURITY_FIELDS, SignOn, Specification
 from ropewalk.systems.payments.cards.tokens import CardKey
+from ropewalk.systems.payments.cards.unsupported import decline_words, unsupported_field
 
 LOG: Final = logging.getLogger("ropewalk")
 HOST: Final = "127.0.0.1"
@@ -83,19 +82,13 @@ class Host(NamedTuple):
     key: CardKey
     issuers: Issuers
     is_tracing: bool
-    on_ignored: Callable[[list[IgnoredElement]], None] | None = None
-    """Reports a message's ignored fields to the operator."""
-    warns: bool = False
-    """True if an approval names them too."""
 
 
 @asynccontextmanager
 async def serving_cards(
-    service: ServiceHandle, terms: Terms, *, host: str = HOST, port: int = PORT, warns: bool = False
+    service: ServiceHandle, terms: Terms, *, host: str = HOST, port: int = PORT
 ) -> AsyncIterator[tuple[str, int]]:
     """Serve card messages until the block ends, and yield the address. Port 0 picks a free port.
-
-    If it `warns`, an approval names the ignored fields of its request in field 44.
 
     Raises Rejected if it can't listen on `host` and `port`, or if the node's access folder can't verify certificates.
     """
@@ -104,14 +97,7 @@ async def serving_cards(
     opened = TcpServer(bounds, _connections.set)
     async with watching_key(service, key), open_tasks() as tasks:
         gate = _gate_of(service, host, tasks)
-        shared = Host(
-            Codec(specification),
-            key,
-            Issuers(service, tasks=tasks),
-            traces_all(),
-            partial(report_ignored, service, source="a card message"),
-            warns,
-        )
+        shared = Host(Codec(specification), key, Issuers(service, tasks=tasks), traces_all())
         connected = partial(Connection, shared, opened, bounds)
         async with serving_tcp(opened, connected, host=host, port=port, gate=gate) as address:
             yield address
@@ -149,7 +135,7 @@ class Connection(TcpConnection):
     """An incoming connection to the card port."""
 
     def __init__(self, host: Host, owner: TcpConnectionOwner, bounds: TcpLimits = USUAL_BOUNDS) -> None:
-        self._codec, self._key, self._issuers, self._is_tracing, self._on_ignored, self._warns = host
+        self._codec, self._key, self._issuers, self._is_tracing = host
         self._specification = self._codec.specification
         super().__init__(Frames(self._specification.framing), owner, bounds)
         self._is_signed_on = self._specification.sign_on is SignOn.OPTIONAL
@@ -176,18 +162,31 @@ class Connection(TcpConnection):
         if isinstance(asked, Reason):
             self._answer(read, span, Answer(asked))
             return
+        if number := unsupported_field(read.fields, verified=self._specification.verified_fields):
+            self._decline(read, span, number)
+            return
         self.begin()
         self._issuers.ask(asked, partial(self._heard, read, span), messages.card_number_of(read.fields))
 
     def _asked(self, fields: Fields) -> Movement | Reason:
         """Convert a card message to a command for its issuer, or to a `Reason` to respond with. Raises Malformed."""
         if fields["t"] not in messages.NETWORK:
-            asked = messages.movement_of(fields, self._key, partial=self._specification.partial_approval)
+            flag, includes_fee = self._specification.partial_approval, self._specification.amount_includes_fee
+            asked = messages.movement_of(fields, self._key, partial=flag, includes_fee=includes_fee)
             return asked if self._is_signed_on else Reason.NOT_SIGNED_ON
         code = fields.get("70")
         if code in (messages.Management.SIGN_ON, messages.Management.SIGN_OFF):
             self._is_signed_on = code == messages.Management.SIGN_ON
         return Reason.APPROVED if code in list(messages.Management) else Reason.UNSUPPORTED
+
+    def _decline(self, read: Read, span: Span, number: str) -> None:
+        if number in SECURITY_FIELDS:
+            self._complain(
+                "Declined a card request, because Ropewalk can't verify its field %s. If a security module checks it "
+                "first, add it to `verified_fields` in the file of --cards-specification",
+                number,
+            )
+        self._answer(read, span, Answer(Reason.UNSUPPORTED), words=decline_words(number))
 
     def _heard(self, read: Read, span: Span, answer: Answer | None) -> None:
         """Send the issuer's response. If the outcome is unknown, send none, so that the sender reverses."""
@@ -197,30 +196,14 @@ class Connection(TcpConnection):
             self._answer(read, span, answer)
         self.end()
 
-    def _answer(self, read: Read, span: Span, answer: Answer) -> None:
+    def _answer(self, read: Read, span: Span, answer: Answer, *, words: str = "") -> None:
         fields = messages.answer_fields(read.fields, answer)
-        packed = partial(self._codec.answer, fields, read)
-        if Reason(answer.reason).is_approval and (ignored := ignored_fields(read.fields)):
-            self._report(ignored)
-            if self._warns:
-                packed = partial(self._packed_with_warning, fields, read, warning_words(ignored))
-        self._write(fields, packed)
+        if words:
+            fields["44"] = words
+        self._write(fields, partial(self._codec.answer, fields, read))
         if span.is_recording():
             span.set_attributes({"iso8583.response_code": fields["39"]})
         span.end()
-
-    def _packed_with_warning(self, fields: Fields, read: Read, words: str) -> bytes:
-        try:
-            return self._codec.answer({"44": words, **fields}, read)
-        except Malformed:
-            # A network's field 44 may be too short. The acquirer still needs the rest of its approval.
-            return self._codec.answer(fields, read)
-
-    def _report(self, ignored: list[str]) -> None:
-        if self._on_ignored is not None:
-            self._on_ignored(
-                [IgnoredElement("ISO 8583", f"field {it}", f"Instead, {EFFECTS[it]}.") for it in ignored]
-            )
 
     def _reject(self, malformed: Malformed) -> None:
         fields = messages.reject_fields(malformed)

@@ -28,6 +28,9 @@ SPECIFICATIONS: Final = Path(__file__).parent / "specifications"
 
 USUAL: Final = "1987-ascii"
 
+SECURITY_FIELDS: Final = ("52", "55", "64", "128")
+"""The PIN block, the chip data and the two authentication codes. Only a security module can verify them."""
+
 
 class Encoding(StrEnum):
     """An encoding of characters, digits or bytes."""
@@ -96,7 +99,12 @@ class Flag(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Specification(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A card message format. `partial_approval` is the flag by which a request accepts partial approval."""
+    """A card message format, and the conventions of its network.
+
+    `partial_approval` is the flag by which a request accepts partial approval. `verified_fields` are the
+    `SECURITY_FIELDS` that a security module checks before a message arrives. With `amount_includes_fee`, field 4
+    includes the fee of field 28.
+    """
 
     name: str
     framing: Framing
@@ -107,6 +115,8 @@ class Specification(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     fields: Mapping[str, Field]
     partial_approval: Flag | None = None
     sign_on: SignOn = SignOn.OPTIONAL
+    verified_fields: tuple[str, ...] = ()
+    amount_includes_fee: bool = False
 
 
 Layout = dict[str, dict[str, str | int]]
@@ -181,6 +191,8 @@ def _wrong(specification: Specification) -> str | None:
         return "framing: a length is digits (ascii, or a code page of EBCDIC) or binary, in 1 to 4 bytes"
     if specification.bitmap is Encoding.BCD:
         return "bitmap: it is binary, or hexadecimal digits in ascii or a code page of EBCDIC"
+    if not set(specification.verified_fields) <= set(SECURITY_FIELDS):
+        return f"verified_fields: a security module can check only the fields {', '.join(SECURITY_FIELDS)}"
     for number, field in specification.fields.items():
         if not (number.isascii() and number.isdigit() and 2 <= int(number) <= 128 and number == f"{int(number)}"):
             return f"fields: {number!r} is not a field. Fields are numbered 2 to 128; 1 is the second bitmap"

@@ -10,7 +10,9 @@ Checked by: tests/systems/payments/cards/test_tokens.py
 import hashlib
 import os
 import secrets
+from contextlib import suppress
 from pathlib import Path
+from tempfile import NamedTemporaryFile
 from typing import Final
 
 from ropewalk.errors import Rejected
@@ -37,17 +39,30 @@ class CardKey:
         return f"CardKey({self.check.hex()})"
 
 
+class CardKeyFile(CardKey):
+    """The card key in a file. A missing file is not created until `open`, and its key can't be used before."""
+
+    __slots__ = ("is_open", "path")
+
+    def __init__(self, path: Path) -> None:
+        self.path, self.is_open = path, False
+        if os.path.lexists(path):
+            self.open()
+
+    def open(self) -> None:
+        """Load the key, creating its file if missing. Raises Rejected if it is unreadable or invalid."""
+        super().__init__(open_key(self.path)._key)
+        self.is_open = True
+
+    def __repr__(self) -> str:
+        return f"CardKeyFile({self.path})"
+
+
 def open_key(path: Path) -> CardKey:
     """Load the card key from a file, creating it if missing. Raises Rejected if unreadable or invalid."""
     try:
         if not path.exists():
-            make_folder(path.parent)
-            descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-            with os.fdopen(descriptor, "w") as file:
-                file.write(f"{secrets.token_hex(_KEY_BYTES)}\n")
-            # The log will hold tokens that are useless without this key.
-            sync_path(path)
-            sync_path(path.parent)
+            _create(path)
         text = path.read_text(encoding="ascii")
     except (OSError, UnicodeDecodeError) as error:
         raise Rejected(f"can't use the card key in {path} ({error}): name another file with --cards-key") from error
@@ -57,6 +72,19 @@ def open_key(path: Path) -> CardKey:
             f"{path} holds no card key ({2 * _KEY_BYTES} hexadecimal digits): name another file, or a new one"
         )
     return CardKey(bytes.fromhex(digits))
+
+
+def _create(path: Path) -> None:
+    """Write a new key, unless another process does so first. No process sees a part of the file."""
+    make_folder(path.parent)
+    with NamedTemporaryFile("w", dir=path.parent) as draft:
+        draft.write(f"{secrets.token_hex(_KEY_BYTES)}\n")
+        draft.flush()
+        # The log will hold tokens that are useless without this key.
+        sync_path(Path(draft.name))
+        with suppress(FileExistsError):
+            os.link(draft.name, path)
+    sync_path(path.parent)
 
 
 def new_key() -> CardKey:

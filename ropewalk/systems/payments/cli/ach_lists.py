@@ -118,7 +118,7 @@ def _held_entry(row: Json) -> Json:
     candidates = [
         "{file}/{row} {company_id} {settled} {individual_id}".format_map(each) for each in row["candidates"]
     ]
-    kind = row["entry"]["kind"].replace("forward", "reversal")
+    kind = row["entry"]["kind"].replace("forward", "OFAC suspect" if row.get("is_suspect") else "reversal")
     return {**row["entry"], **row, "kind": kind, "detail": "; ".join(map(str.strip, candidates))}
 
 

@@ -45,7 +45,6 @@ from ropewalk.cli import (
 from ropewalk.core import Checksum
 
 _POLL_S: Final = 0.05
-_RESERVED_S: Final = 5.0
 _EARLY_NS: Final = 5 * 86_400 * 10**9
 """A window that is further ahead is not just the next one after a long weekend."""
 
@@ -78,19 +77,23 @@ _SETTLED: Final = json_with(
 
 @click.command()
 @click.argument("files", metavar="FILE...", nargs=-1, required=True, type=click.Path(path_type=Path))
-@click.option("--hold-repeats", is_flag=True, help="Hold a file that repeats a batch of the last days.")
+@click.option(
+    "--hold-repeats/--allow-repeats",
+    default=True,
+    help="Hold a file that repeats a batch of the last days, which is the default, or pay it again.",
+)
 @client_options
 def submit(files: tuple[Path, ...], *, hold_repeats: bool, url: str, as_json: bool) -> None:
     """Submit files to a running service.
 
     Each file is accepted whole, or refused with a list of its errors. A FILE may be gzipped; - is standard input. It
-    is safe to submit a file again. A payroll that was exported twice has another file header, and is paid twice: a
-    warning names the first. With --hold-repeats such a file is held: `ropewalk payments ach release` accepts it.
-    Another warning, or `rejected` with --json, counts the entries that were rejected at once, as beyond a debit cap.
+    is safe to submit a file again. A payroll that was exported twice has another file header, and is held:
+    `ropewalk payments ach release` accepts or discards it. A warning, or `rejected` with --json, counts the entries
+    of an accepted file that were rejected at once, as beyond a debit cap.
 
-    Exits with 0 if all are accepted. Otherwise the exit code is the highest of these: 1 if any is refused, 2 if any
-    can't be read, 69 if no service answers, and 75 if any was not accepted this time, or if that is unknown. After 75
-    submit the same files again.
+    Exits with 0 if all are accepted. Otherwise the exit code is the highest of these: 1 if any is refused, is held or
+    has rejected entries, 2 if any can't be read, 69 if no service answers, and 75 if any was not accepted this time,
+    or if that is unknown. After 75 submit the same files again.
     """
     rows = []
     code = before = 0
@@ -99,7 +102,7 @@ def submit(files: tuple[Path, ...], *, hold_repeats: bool, url: str, as_json: bo
             row = _submitted(client, file, partial(show, before), hold_repeats=hold_repeats)
             before += _size(file)
             rows.append(row)
-            code = max(code, _CODES[row["verdict"]])
+            code = max(code, _CODES[row["verdict"]], int("rejected" in row))
             if as_json:
                 print_json(row)
     if not as_json:
@@ -108,9 +111,10 @@ def submit(files: tuple[Path, ...], *, hold_repeats: bool, url: str, as_json: bo
             for warning in row.get("warnings", []):
                 say(f"{row['name']}, line {warning['line']}: {warning['message']}", err=True)
             if "rejected" in row:
+                numbers = (row["file"], *row.get("parts", ()))
+                lists = " and ".join(f"`ropewalk payments ach entries {each} --state rejected`" for each in numbers)
                 say(
-                    f"{row['name']}: rejected entries, which will not be paid: {row['rejected']:,}. "
-                    f"See `ropewalk payments ach entries {row['file']} --state rejected`.",
+                    f"{row['name']}: rejected entries, which will not be paid: {row['rejected']:,}. See {lists}.",
                     err=True,
                 )
         if any(row.get("problem") == "file_invalid" for row in rows):
@@ -144,7 +148,8 @@ def match(
 ) -> None:
     """Choose the original of a held return, correction or reversal. The next window settles it.
 
-    `ropewalk payments ach held-entries` lists the entries that wait, with their candidates.
+    `ropewalk payments ach held-entries` lists the entries that wait, with their candidates. An entry that is marked
+    for OFAC is its own candidate: name it to pay it, or return it as R16 with --reject.
     """
     place = re.fullmatch(r"([0-9]{1,18})/([0-9]{1,18})", original)
     if original if reject else place is None:
@@ -221,7 +226,7 @@ def deliveries(
 
 
 def _submitted(client: CommandClient, file: Path, show: Callable[[int], None], *, hold_repeats: bool) -> Json:
-    path, wish = ("/files?repeats=hold", "hold") if hold_repeats else ("/files", "submit")
+    path, wish = ("/files?repeats=hold", "hold") if hold_repeats else ("/files?repeats=warn", "submit")
     named = {"name": str(file)}
     try:
         state = Checksum()
@@ -239,16 +244,16 @@ def _submitted(client: CommandClient, file: Path, show: Callable[[int], None], *
         return {**named, "verdict": failure.verdict, "detail": failure.message}
     except READ_ERRORS as error:
         return {**named, "verdict": "unreadable", "detail": describe_read_error(error)}
-    rejected = _count_rejected(client, accepted["file"])
+    rejected = sum(_count_rejected(client, number) for number in (accepted["file"], *accepted.get("parts", ())))
     return {**named, "verdict": "accepted", **accepted, **({"rejected": rejected} if rejected else {})}
 
 
 def _count_rejected(client: CommandClient, number: int) -> int:
-    """Wait briefly for a file's funds to be reserved, and count the entries that are known to be rejected."""
-    count, until_s = 0, time.monotonic() + _RESERVED_S
+    """Wait for a file's funds to be reserved, and count its rejected entries."""
+    count = 0
     # The file is accepted, even if this caller may not read it or the service has stopped.
     with suppress(click.ClickException):
-        while time.monotonic() < until_s:
+        while True:
             states = client.get(f"/files/{number}", json_with(states=dict))["states"]
             count = states["rejected"]["entries"]
             if not states["accepted"]["entries"]:

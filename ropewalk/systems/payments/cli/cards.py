@@ -7,7 +7,7 @@ import asyncio
 import re
 import secrets
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime
 from typing import Final, TypedDict, Unpack
@@ -105,8 +105,25 @@ def _token(_: click.Context, __: click.Parameter, text: str) -> str:
     return text
 
 
-def _optional_cents(context: click.Context, parameter: click.Parameter, text: str | None) -> int | None:
-    return None if text is None else as_cents(context, parameter, text)
+def _limit_cents(context: click.Context, parameter: click.Parameter, text: str | None) -> int | None:
+    return _limit(text, lambda given: as_cents(context, parameter, given))
+
+
+def _limit_count(context: click.Context, parameter: click.Parameter, text: str | None) -> int | None:
+    return _limit(text, lambda given: click.IntRange(min=0)(given, parameter, context))
+
+
+def _limit(text: str | None, parse: Callable[[str], int]) -> int | None:
+    """Parse a limit. The service stores `none` as 0, so a limit of 0 would allow everything."""
+    if text is None:
+        return None
+    if text == "none":
+        return 0
+    if limit := parse(text):
+        return limit
+    raise click.BadParameter(
+        "A limit can't be 0. Use `none` for no limit, or `ropewalk payments cards block` to stop the card."
+    )
 
 
 _one_card: Final = stacked(click.argument("token", callback=_token), click.argument("routing"))
@@ -191,8 +208,8 @@ def programme(
 @click.argument("account")
 @click.argument("number")
 @click.option("--expires", required=True, callback=_month, help="Last month in which the card is valid, as YYMM.")
-@click.option("--limit", default="0", callback=as_cents, help="Largest payment in dollars; 0 means no limit.")
-@click.option("--day-limit", default="0", callback=as_cents, help="Dollars per day; 0 means no limit.")
+@click.option("--limit", default="none", callback=_limit_cents, help="Largest payment in dollars, or `none`.")
+@click.option("--day-limit", default="none", callback=_limit_cents, help="Dollars per day, or `none`.")
 @client_options
 def issue(
     *, routing: str, account: str, number: str, expires: str, limit: int, day_limit: int, url: str, as_json: bool
@@ -221,9 +238,9 @@ def list_(*, routing: str, limit: int, url: str, as_json: bool) -> None:
 
 @cards.command()
 @_one_card
-@click.option("--limit", callback=_optional_cents, help="Largest payment in dollars; 0 means no limit.")
-@click.option("--day-limit", callback=_optional_cents, help="Dollars per day; 0 means no limit.")
-@click.option("--day-count", type=click.IntRange(min=0), help="Payments per day; 0 means no limit.")
+@click.option("--limit", callback=_limit_cents, help="Largest payment in dollars, or `none`.")
+@click.option("--day-limit", callback=_limit_cents, help="Dollars per day, or `none`.")
+@click.option("--day-count", callback=_limit_count, help="Payments per day, or `none`.")
 @client_options
 def limits(
     *, routing: str, token: str, limit: int | None, day_limit: int | None, day_count: int | None, url: str,

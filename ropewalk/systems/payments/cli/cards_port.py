@@ -13,34 +13,36 @@ from ropewalk import Service
 from ropewalk.cli import ExtraListener, reporting
 from ropewalk.errors import Rejected
 from ropewalk.runtime import BACKUP_OMITS, ServiceHandle, extend
+from ropewalk.systems.payments.cards.key_watch import admit_key
 from ropewalk.systems.payments.cards.server import Terms, serving_cards
 from ropewalk.systems.payments.cards.specification import load_specification
-from ropewalk.systems.payments.cards.tokens import open_key
+from ropewalk.systems.payments.cards.tokens import CardKeyFile
 from ropewalk.systems.payments.routes.cards import card_operations
 
 
 class CardsPort(msgspec.Struct, frozen=True):
-    """The card port's address, key file and message specification, and whether it `warns` of ignored fields."""
+    """The card port's address, key file and message specification."""
 
     host: str
     port: int
     key_path: str
     specification: str
-    warns: bool = False
 
 
 def with_cards(service: Service, opened: CardsPort) -> tuple[Service, Mapping[str, ExtraListener]]:
     """Return the service with card operations added, and its card listener.
 
-    Raises ClickException if the key file or the specification is invalid.
+    Raises ClickException if the key file or the specification is invalid. The listener raises Rejected if the
+    stored cards need another key.
     """
     with reporting(Rejected):
-        terms = Terms(open_key(Path(opened.key_path)), load_specification(opened.specification))
+        key = CardKeyFile(Path(opened.key_path))
+        terms = Terms(key, load_specification(opened.specification))
 
     @asynccontextmanager
     async def listening(payments: ServiceHandle) -> AsyncIterator[str]:
-        serving = serving_cards(payments, terms, host=opened.host, port=opened.port, warns=opened.warns)
-        async with serving as (host, port):
+        await admit_key(payments, key)
+        async with serving_cards(payments, terms, host=opened.host, port=opened.port) as (host, port):
             yield f"{host}:{port}"
 
     omitted = BACKUP_OMITS.to((f"the card key, {opened.key_path}",))

@@ -128,18 +128,8 @@ def decide(client: CommandClient, uetr: str, *, recall: bool, reason: str, who: 
 @instant.command()
 @click.argument("routing")
 @click.argument("number")
-@click.option(
-    "--arrivals",
-    default="accept",
-    show_default=True,
-    help="Payments to the account: accept them, or ask for a decision.",
-)
-@click.option(
-    "--recalls",
-    default="ask",
-    show_default=True,
-    help="Recalls of payments: ask for a decision, accept or refuse them.",
-)
+@click.option("--arrivals", help="Payments to the account: accept them, or ask for a decision.")
+@click.option("--recalls", help="Recalls of payments: ask for a decision, accept or refuse them.")
 @actor_options()
 @with_client
 def policy(
@@ -147,21 +137,24 @@ def policy(
     routing: str,
     number: str,
     *,
-    arrivals: str,
-    recalls: str,
+    arrivals: str | None,
+    recalls: str | None,
     who: str,
     why: str,
     as_json: bool,
 ) -> None:
     """Set what happens to payments to an account, and to recalls.
 
-    ROUTING is the institution's, NUMBER the account's.
+    ROUTING is the institution's, NUMBER the account's. An omitted option keeps its value. At first an account accepts
+    payments, unless it is an OMNIBUS, and asks about recalls.
     """
-    body = {"arrivals": arrivals, "recalls": recalls, "who": who, "why": why}
+    changes = {name: value for name, value in (("arrivals", arrivals), ("recalls", recalls)) if value is not None}
+    if not changes:
+        raise click.UsageError("Give --arrivals or --recalls.")
+    body = {**changes, "who": who, "why": why}
     done = client.put(f"/institutions/{routing}/accounts/{number}/instant-policy", body, json_with(repeated=bool))
-    print_result(
-        done, f"arrivals: {arrivals}, recalls: {recalls}{', as before' if done['repeated'] else ''}", as_json=as_json
-    )
+    result = ", ".join(f"{name}: {value}" for name, value in changes.items())
+    print_result(done, f"{result}{', as before' if done['repeated'] else ''}", as_json=as_json)
 
 
 @instant.command()
@@ -247,7 +240,9 @@ def _answer(response: httpx.Response) -> Json:
     status = message.confirmation if isinstance(message, Resolution) else message.status
     codes = [each.code for each in message.reasons if each.code]
     names = (f"{code} ({REASONS[code].name})" if code in REASONS else code for code in codes)
-    return {"answer": BY_VIEW[type(message)].name, "status": status, "reasons": ", ".join(names)}
+    row = {"answer": BY_VIEW[type(message)].name, "status": status, "reasons": ", ".join(names)}
+    details = [detail for each in message.reasons for detail in each.details]
+    return {**row, "detail": "; ".join(details)} if details else row
 
 
 def _warnings(response: httpx.Response) -> Json:

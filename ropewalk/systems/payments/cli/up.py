@@ -55,7 +55,7 @@ def _suggesting_numba(command: Callable[..., None]) -> Callable[..., None]:
     "--cards-key",
     default="card.key",
     show_default=True,
-    help="File of the key that hides card numbers. It is created if absent. All nodes need the same key.",
+    help="File of the key that hides card numbers, the same on all nodes. It is created only if there are no cards.",
 )
 @click.option(
     "--cards-specification",
@@ -63,7 +63,6 @@ def _suggesting_numba(command: Callable[..., None]) -> Callable[..., None]:
     show_default=True,
     help="Encoding of card messages: a name, or a file.",
 )
-@click.option("--cards-warnings", is_flag=True, help="Name a request's ignored fields in field 44 of its approval.")
 @click.option(
     "--schemas",
     type=click.Path(file_okay=False, path_type=Path),
@@ -72,18 +71,18 @@ def _suggesting_numba(command: Callable[..., None]) -> Callable[..., None]:
 @click.option(
     "--hold-repeats",
     is_flag=True,
-    help="Hold an ACH file that repeats a batch of the last days until an operator releases it.",
+    help="Hold an ACH file that repeats a recent batch, even if its sender allows the repeat.",
 )
 @click.option(
     "--retention-days",
     type=click.IntRange(RETENTION_DAYS_MIN, RETENTION_DAYS_MAX),
-    help="Delete ACH files so many days after they have settled. By default they are kept. The ledger always is.",
+    help="Delete settled ACH files and the XML of instant payments after so many days. The ledger is always kept.",
 )
 @_suggesting_numba
 @serve_options(engine="sqlite:payments-data")
 def payments(
     *, partitions: int, cards_port: int | None, cards_key: str, cards_specification: str, schemas: Path | None,
-    hold_repeats: bool, retention_days: int | None, place: ServeOptions, as_json: bool, cards_warnings: bool = False,
+    hold_repeats: bool, retention_days: int | None, place: ServeOptions, as_json: bool,
 ) -> None:  # fmt: skip
     """Run payments: ledger, ACH, cards, instant payments.
 
@@ -104,7 +103,7 @@ def payments(
     if cards_port is None:
         run_services([service], place, as_json=as_json)
     else:
-        opened = CardsPort(place.host, cards_port, cards_key, cards_specification, cards_warnings)
+        opened = CardsPort(place.host, cards_port, cards_key, cards_specification)
         with_operations, beside = with_cards(service, opened)
         run_services([with_operations], place, as_json=as_json, beside=beside)
 

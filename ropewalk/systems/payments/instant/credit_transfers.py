@@ -59,7 +59,7 @@ def take_payment(
     known, is_later = record.find_own(transfer)
     if known is not None:
         if _is_same(known, transfer) and not _reuses_message_id(record, known.transfer, transfer):
-            return responses.report(known)
+            return responses.report(known, rules=record.rules)
         return responses.rejection(transfer, "DUPL", time_ns=time_ns)
     if reason := record.rejections.reason_of(transfer):
         return responses.rejection(transfer, reason, time_ns=time_ns)
@@ -86,8 +86,8 @@ def take_payment(
         settle(record, payment, peer=peer, time_ns=time_ns, document=document)
     record.keep(payment)
     if payment.status is not Status.REJECTED:
-        record.keep_document(payment, DocumentKind.PAYMENT, document)
-    return responses.report(payment)
+        record.keep_document(payment, DocumentKind.PAYMENT, document, time_ns=time_ns)
+    return responses.report(payment, rules=record.rules)
 
 
 def settle(record: Record, payment: Payment, *, peer: int, time_ns: int, document: bytes | UnsetType) -> None:
@@ -136,7 +136,7 @@ def decide(record: Record, command: Decide, *, time_ns: int) -> AnyReply:
         return against
     is_decided = payment.status is not Status.PENDING or (payment.arrives and not payment.asks)
     if is_decided and isinstance(command, AnswerPayment):
-        return Answered(responses.report(payment))
+        return Answered(responses.report(payment, rules=record.rules))
     if payment.status is not Status.PENDING:
         return Refused("decided", f"The payment was already decided: it is {payment.status}.")
     if payment.arrives and not payment.asks:
@@ -149,7 +149,7 @@ def decide(record: Record, command: Decide, *, time_ns: int) -> AnyReply:
         give_verdict(record, payment, command.reason, time_ns=time_ns)
     else:
         conclude(record, payment, command.reason, time_ns=time_ns)
-    return Answered(responses.report(payment))
+    return Answered(responses.report(payment, rules=record.rules))
 
 
 def against_decision(decision: Decide | DecideRecall) -> Refused | None:
@@ -229,7 +229,7 @@ def weigh(record: Record, sender: int, message: Weigh, *, time_ns: int) -> None:
     else:
         give_verdict(record, payment, reason, time_ns=time_ns)
     record.keep(payment)
-    record.keep_document(payment, DocumentKind.PAYMENT, message.document)
+    record.keep_document(payment, DocumentKind.PAYMENT, message.document, time_ns=time_ns)
 
 
 def give_verdict(record: Record, payment: Payment, reason: str, *, time_ns: int) -> None:
@@ -250,7 +250,9 @@ def hear_verdict(record: Record, sender: int, verdict: Verdict, *, time_ns: int)
         return
     if verdict.asks:
         payment.asks = True
-        responses.publish_answer(record, responses.about_payment(verdict.uetr), responses.report(payment))
+        responses.publish_answer(
+            record, responses.about_payment(verdict.uetr), responses.report(payment, rules=record.rules)
+        )
     else:
         conclude_leaving(record, payment, verdict.reason, time_ns=time_ns)
 

@@ -38,7 +38,7 @@ from ropewalk.systems.payments.instant.shards import against_shard, direction_of
 from ropewalk.systems.payments.iso20022 import model
 from ropewalk.systems.payments.ledger.ledger import Ledger
 from ropewalk.systems.payments.parts import Outgoing
-from ropewalk.systems.payments.rule_versions import DOCUMENTS_ARE_KEPT
+from ropewalk.systems.payments.rule_versions import DOCUMENTS_ARE_KEPT, RULES
 
 ARRIVALS: Final = ("accept", "ask")
 RECALLS: Final = ("ask", "accept", "refuse")
@@ -172,15 +172,15 @@ def _set_policy(record: Record, command: messages.SetPolicy) -> AnyReply:
     slot = account_of(record.directory, model.Agent(routing=command.routing), command.number)
     if slot < 0:
         return Refused("unknown_account", f"{command.routing} has no account {command.number!r}. Open it first.")
-    if command.arrivals not in ARRIVALS or command.recalls not in RECALLS:
+    if command.arrivals not in (None, *ARRIVALS) or command.recalls not in (None, *RECALLS):
         return Refused("policy", f"Arrivals can be {' or '.join(ARRIVALS)}, recalls {', '.join(RECALLS)}.")
     against = credit_transfers.against_words(command.who, command.why)
     if against is not None:
         return against
-    wanted = Policy(command.arrivals == "ask", command.recalls)
-    repeated = record.policy_of(slot) == wanted
-    record.policies[slot] = wanted
-    return messages.PolicySet(repeated)
+    before = record.policy_of(slot)
+    asks = before.asks if command.arrivals is None else command.arrivals == "ask"
+    record.policies[slot] = Policy(asks, command.recalls or before.recalls)
+    return messages.PolicySet(repeated=record.policies[slot] == before)
 
 
 def _set_settings(record: Record, command: messages.SetInstantSettings) -> AnyReply:
@@ -246,13 +246,13 @@ def answer(record: Record, query: messages.AnyQuery) -> object:
             payment = record.find(request.original.uetr)
             if payment is None:
                 return responses.unknown(request.original, time_ns=record.ledger.last_timestamp)
-            return responses.report(payment)
+            return responses.report(payment, rules=RULES)
         case messages.GetPayment(uetr):
             return _view(record, _payment(record, uetr))
         case messages.FindPayments(uetr):
             return {each.key: _view(record, each) for each in record.find_all(uetr)}
         case messages.GetReport(uetr):
-            return responses.report(_payment(record, uetr))
+            return responses.report(_payment(record, uetr), rules=RULES)
         case messages.GetReturn(uetr, number):
             payment = _payment(record, uetr)
             if not 0 <= number < len(payment.returns):
@@ -268,7 +268,7 @@ def answer(record: Record, query: messages.AnyQuery) -> object:
                 raise Rejected(f"The payment {uetr} is older than the archive of messages.")
             return transfer
         case messages.GetDocument(uetr, kind):
-            if not (document := record.documents.get(uetr, kind)):
+            if not (document := record.document(uetr, kind)):
                 raise Rejected(f"The {kind} of {uetr} is not retained as it was sent.")
             return document
         case messages.GetInstantSettings(routing):

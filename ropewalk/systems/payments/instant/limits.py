@@ -22,10 +22,7 @@ has the transfers and the archive the message, for ever.
 """
 
 DOCUMENTS_BYTES_MAX: Final = 32 * 1_048_576
-"""The most bytes of compressed XML that a shard retains for receiving banks, since every snapshot has them.
-
-A payment's XML takes about 900 bytes. Beyond the limit, the oldest is deleted, unless its payment is pending.
-"""
+"""The most bytes of compressed XML that records of rules 12 keep in memory. Later rules keep all of it on disk."""
 
 ARCHIVE_PIECE: Final = 512
 """Messages of accepted payments per blob in the segment store, about 400 kB.

@@ -98,6 +98,15 @@ class AgreeToRecall(AnswerRecall, frozen=True):
     is_partial: bool = False
 
 
+class AgreeByReturn(AgreeToRecall, frozen=True):
+    """An accepting camt.029 that names its pacs.004, which may have arrived before the recall.
+
+    It has its own tag, because a leader of release 0.9.0 would ignore the name and return the amount again.
+    """
+
+    return_id: str = ""
+
+
 class ReportPosting(AnswerPayment, frozen=True):
     """A bank's pacs.002 about a payment that it has accepted without posting (ACWP). It moves no money."""
 
@@ -114,13 +123,14 @@ class SetInstantSettings(Command, frozen=True):
 class SetPolicy(Command, frozen=True):
     """Set how payments to an account, and recalls of them, are decided.
 
-    `arrivals`: accept (at once), or ask (each payment waits for `Decide`). `recalls`: ask, accept or refuse.
+    `arrivals`: accept (at once), or ask (each payment waits for `Decide`). `recalls`: ask, accept or refuse. None
+    keeps a value.
     """
 
     routing: str
     number: str
-    arrivals: str
-    recalls: str
+    arrivals: str | None
+    recalls: str | None
     who: str
     why: str
 
@@ -134,6 +144,7 @@ AnyCommand: TypeAlias = (
     | AnswerPayment
     | AnswerRecall
     | AgreeToRecall
+    | AgreeByReturn
     | ReportPosting
     | SetPolicy
     | SetInstantSettings

@@ -2,7 +2,7 @@
 
     ACWP ─► PDNG still under review · BLCK funds blocked · ACCC credited · RJCT not credited: a pacs.004 follows
 
-Promise:    these statuses move no money, and don't change the payment's own status. A repeat changes nothing.
+Promise:    these statuses move no money, and the payment stays settled. A repeat changes nothing.
 Checked by: tests/systems/payments/instant/test_follow_ups.py, tests/systems/payments/routes/test_instant_answers.py
 """
 
@@ -12,10 +12,10 @@ from ropewalk.systems.payments.instant import responses
 from ropewalk.systems.payments.instant.credit_transfers import against_words
 from ropewalk.systems.payments.instant.cross_shard_messages import Noted, tell
 from ropewalk.systems.payments.instant.messages import Answered, AnyReply, Refused, ReportPosting
-from ropewalk.systems.payments.instant.record import Note, Payment, Posting, Record, Status
+from ropewalk.systems.payments.instant.record import BLOCKED, Note, Payment, Posting, Record, Status
 from ropewalk.systems.payments.rule_versions import FOLLOW_UPS_ARE_KEPT
 
-POSTING_STATUSES: Final = (Status.PENDING, "BLCK", Status.ACCEPTED, Status.REJECTED)
+POSTING_STATUSES: Final = (Status.PENDING, BLOCKED, Status.ACCEPTED, Status.REJECTED)
 _FINAL: Final = (Status.ACCEPTED, Status.REJECTED)
 _POSTING_NOTE: Final = "posting status"
 
@@ -34,7 +34,7 @@ def report_posting(record: Record, command: ReportPosting, *, time_ns: int) -> A
         _set_posting(record, payment, posting)
         if payment.arrives:
             tell(record, payment.peer, Noted(payment.transfer.uetr, note, posting))
-    return Answered(responses.report(payment))
+    return Answered(responses.report(payment, rules=record.rules))
 
 
 def hear_noted(record: Record, message: Noted) -> None:

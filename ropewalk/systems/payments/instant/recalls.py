@@ -29,6 +29,7 @@ from ropewalk.systems.payments.instant.credit_transfers import against_decision,
 from ropewalk.systems.payments.instant.cross_shard_messages import AskBack, RecallAnswered, note_and_tell, tell
 from ropewalk.systems.payments.instant.limits import RETURNS_MAX
 from ropewalk.systems.payments.instant.messages import (
+    AgreeByReturn,
     AgreeToRecall,
     Answered,
     AnswerRecall,
@@ -50,11 +51,18 @@ from ropewalk.systems.payments.instant.record import (
     Status,
 )
 from ropewalk.systems.payments.instant.refusals import is_other_bank
-from ropewalk.systems.payments.instant.returns import conclude_return, known, recalled, send_back, set_out_back
+from ropewalk.systems.payments.instant.returns import (
+    conclude_return,
+    is_named,
+    known,
+    recalled,
+    send_back,
+    set_out_back,
+)
 from ropewalk.systems.payments.iso20022.model import CancellationRequest, Resolution
 from ropewalk.systems.payments.iso20022.money import Amount
 from ropewalk.systems.payments.iso20022.reasons import REASONS
-from ropewalk.systems.payments.rule_versions import CUSTOMERS_MAY_RECALL, RETURNS_MAY_BE_PARTIAL
+from ropewalk.systems.payments.rule_versions import CUSTOMERS_MAY_RECALL, NAMED_RETURNS_COUNT, RETURNS_MAY_BE_PARTIAL
 
 RECALLED = "FOCR"
 
@@ -100,7 +108,7 @@ def take_recall(
         payment.recall = Recall(request, Outcome.PENDING, "", time_ns, asks=True)
         _follow_policy(record, payment, request, time_ns=time_ns)
     record.keep(payment)
-    record.keep_document(payment, DocumentKind.RECALL, document)
+    record.keep_document(payment, DocumentKind.RECALL, document, time_ns=time_ns)
     return _told(record, payment, payment.recall)
 
 
@@ -113,7 +121,7 @@ def hear_recall(record: Record, message: AskBack, *, time_ns: int) -> None:
     payment.recall = Recall(request, Outcome.PENDING, "", time_ns, asks=True)
     _follow_policy(record, payment, request, time_ns=time_ns)
     record.keep(payment)
-    record.keep_document(payment, DocumentKind.RECALL, message.document)
+    record.keep_document(payment, DocumentKind.RECALL, message.document, time_ns=time_ns)
     _told(record, payment, payment.recall)
 
 
@@ -163,7 +171,7 @@ def decide_recall(record: Record, command: DecideRecall, *, time_ns: int) -> Any
         return Refused("decided", f"The recall was already decided: it is {payment.recall.outcome}.")
     if not payment.recall.asks:
         return Refused("decided", "The recall was accepted, and the debtor's bank is being asked. Ask again later.")
-    if isinstance(command, AgreeToRecall):
+    if isinstance(command, AgreeToRecall) and _limits_amount(record, payment, command):
         return _agree(record, payment, payment.recall.request, command, time_ns=time_ns)
     what = "recall accepted" if command.accept else "recall rejected"
     note_and_tell(record, payment, Note(time_ns, what, command.who, command.why))
@@ -182,10 +190,10 @@ def _under_rules(record: Record, request: CancellationRequest) -> CancellationRe
 def _agree(
     record: Record, payment: Payment, request: CancellationRequest, command: AgreeToRecall, *, time_ns: int
 ) -> AnyReply:
-    """Accept a recall for the amount that a camt.029 states. The returns since the recall count towards it."""
+    """Accept a recall for the amount that a camt.029 states. The returns for the recall count towards it."""
     if payment.returning:
         return Refused("decided", "A return of this payment is being settled. Send the answer again.")
-    amount = max(command.amount_cents - _returned_since_recall(payment), 0)
+    amount = max(command.amount_cents - _returned_for_recall(record, payment, command), 0)
     if command.amount_cents == payment.transfer.amount.minor:
         amount = payment.left
     if amount > payment.left:
@@ -203,11 +211,29 @@ def _agree(
     return Answered(_told(record, payment, recall))
 
 
-def _returned_since_recall(payment: Payment) -> int:
-    """Return the total of the returns after the newest recall. The history orders them, even within one batch."""
+def _limits_amount(record: Record, payment: Payment, command: AgreeToRecall) -> bool:
+    """Return False for an IPAY without an amount whose pacs.004 has not arrived: it returns all that is left."""
+    if not isinstance(command, AgreeByReturn) or command.amount_cents or command.is_partial:
+        return True
+    returns = [*payment.returns, *(each.wanted for each in payment.returning)]
+    return any(_names(record, payment, command, each) for each in returns)
+
+
+def _returned_for_recall(record: Record, payment: Payment, command: AgreeToRecall) -> int:
+    """Return the total of the return that an answer names, and of those after the newest recall.
+
+    The history orders them, even within one batch.
+    """
     notes = takewhile(lambda note: note.what != _REQUESTED, reversed(payment.history))
-    count = sum(note.what == RETURNED_NOTE for note in notes)
-    return sum(each.amount for each in payment.returns[len(payment.returns) - count :])
+    first = len(payment.returns) - sum(note.what == RETURNED_NOTE for note in notes)
+    named = [each for each in payment.returns[:first] if _names(record, payment, command, each)]
+    return sum(each.amount for each in [*named, *payment.returns[first:]])
+
+
+def _names(record: Record, payment: Payment, command: AgreeToRecall, returned: Returned) -> bool:
+    if not isinstance(command, AgreeByReturn) or record.rules < NAMED_RETURNS_COUNT:
+        return False
+    return is_named(payment, returned, command.return_id)
 
 
 def _answers_newest(payment: Payment, request: CancellationRequest, case_id: str) -> bool:

@@ -30,7 +30,7 @@ from ropewalk.systems.payments.instant.cross_shard_postings import (
     half_moved,
     half_returns_moved,
 )
-from ropewalk.systems.payments.instant.documents import Documents
+from ropewalk.systems.payments.instant.documents import Documents, DocumentsInMemory
 from ropewalk.systems.payments.instant.limits import NOTES_MAX, OPEN_MAX, RETURNS_AND_RECALL_MAX, Terms
 from ropewalk.systems.payments.instant.messages import DocumentKind
 from ropewalk.systems.payments.instant.postings import Moved, Transfer, held, moved_at, payment_moved, returns_moved
@@ -42,6 +42,7 @@ from ropewalk.systems.payments.ledger.ledger import Ledger
 from ropewalk.systems.payments.parts import Outgoing
 from ropewalk.systems.payments.processing.archive import Table
 from ropewalk.systems.payments.rule_versions import (
+    DOCUMENTS_ARE_ARCHIVED,
     DOCUMENTS_ARE_KEPT,
     FOLLOW_UPS_ARE_KEPT,
     RETURNED_RECALLS_ARE_EVICTED,
@@ -53,6 +54,9 @@ SECOND_NS: Final = 1_000_000_000
 
 WITHOUT_POSTING: Final = "ACWP"
 """The status by which a bank accepts a payment, but doesn't credit its customer yet."""
+
+BLOCKED: Final = "BLCK"
+"""The status by which that bank reports that it has blocked the funds."""
 
 ACCEPTED_NOTE: Final = "accepted"
 RETURNED_NOTE: Final = "returned"
@@ -321,7 +325,8 @@ class Record:
         self.omnibus_slots: set[int] = set()
         """The omnibus accounts to which their banks' customers are mapped, until a bank turns that off."""
         self._payments: dict[str, Payment] = {}
-        self.documents = Documents(lambda key: self._payments[key].status is Status.PENDING)
+        self._documents = Documents(rejections.store)
+        self._in_memory = DocumentsInMemory(lambda key: self._payments[key].status is Status.PENDING)
         self.promised: Counter[int] = Counter()
         self.waiting = Waiting(seconds=terms.decision_seconds)
         self._attempts = 0
@@ -373,7 +378,7 @@ class Record:
         for uetr in list(self._oldest(2 * excess)):
             if excess > 0 and self._is_evictable(self._payments[uetr]):
                 evicted = self._payments.pop(uetr)
-                self.documents.evict(uetr)
+                self._evict_documents(evicted)
                 self._store_follow_ups(evicted)
                 if evicted.status is Status.REJECTED and not evicted.arrives:
                     self.rejections.add(evicted.transfer, evicted.reason)
@@ -381,10 +386,32 @@ class Record:
                     self._shared.add(evicted.key)
                 excess -= 1
 
-    def keep_document(self, payment: Payment, kind: DocumentKind, document: bytes | msgspec.UnsetType) -> None:
-        """Store the XML of a retained payment or of its newest recall."""
-        if self.rules >= DOCUMENTS_ARE_KEPT and payment.key in self._payments:
-            self.documents.put(payment.key, kind, document or b"")
+    def keep_document(
+        self, payment: Payment, kind: DocumentKind, document: bytes | msgspec.UnsetType, *, time_ns: int
+    ) -> None:
+        """Store the XML of a new payment, or replace that of its recall."""
+        if self.rules >= DOCUMENTS_ARE_ARCHIVED:
+            if kind is DocumentKind.RECALL:
+                self._in_memory.put(payment.key, kind, b"")
+                self._documents.delete(payment.key, kind)
+            self._documents.add(payment.key, kind, document or b"", time_ns=time_ns)
+        elif self.rules >= DOCUMENTS_ARE_KEPT and payment.key in self._payments:
+            self._in_memory.put(payment.key, kind, document or b"")
+
+    def document(self, key: str, kind: DocumentKind) -> bytes:
+        """Return the XML of a payment or of its newest recall, or empty bytes if it is not retained."""
+        return self._in_memory.get(key, kind) or self._documents.get(key, kind)
+
+    def _evict_documents(self, evicted: Payment) -> None:
+        """Move the XML that is in memory to disk. A rejected payment can't be looked up, so its XML is deleted."""
+        for kind in DocumentKind if self.rules >= DOCUMENTS_ARE_ARCHIVED else ():
+            if evicted.status is Status.REJECTED:
+                self._documents.delete(evicted.key, kind)
+            elif document := self._in_memory.get(evicted.key, kind):
+                recall = evicted.recall if kind is DocumentKind.RECALL else None
+                time_ns = evicted.taken_ns if recall is None else recall.time_ns
+                self._documents.add(evicted.key, kind, document, time_ns=time_ns)
+        self._in_memory.evict(evicted.key)
 
     def _is_evictable(self, payment: Payment) -> bool:
         if not payment.is_open:
@@ -464,7 +491,7 @@ class Record:
             "policies": encode_value(sorted(self.policies.items())),
             "due": self.waiting.save(),
             "archive": self.archive.save(),
-            **self.documents.save(),
+            **self._in_memory.save(),
         }
         if self.omnibus_slots:
             parts["omnibus"] = encode_value(sorted(self.omnibus_slots))
@@ -482,7 +509,7 @@ class Record:
         self.waiting.load(parts["due"])
         self._attempts = msgspec.msgpack.decode(parts["attempts"], type=int)
         self.archive.load(parts, "archive")
-        self.documents.load(parts)
+        self._in_memory.load(parts)
 
     def check(self) -> None:
         """Raise Bug if pending money is not reserved, or returns exceed their payment."""

@@ -12,7 +12,9 @@ from msgspec.structs import replace
 from ropewalk.core import Event, checksum, encode_value, utc
 from ropewalk.systems.payments.instant.messages import Answered
 from ropewalk.systems.payments.instant.record import (
+    BLOCKED,
     CURRENCY,
+    WITHOUT_POSTING,
     Outcome,
     Payment,
     Posting,
@@ -24,7 +26,7 @@ from ropewalk.systems.payments.instant.record import (
 from ropewalk.systems.payments.iso20022 import model
 from ropewalk.systems.payments.iso20022.model import CreditTransfer, Original, PaymentReturn, Resolution, StatusReport
 from ropewalk.systems.payments.iso20022.money import Amount
-from ropewalk.systems.payments.rule_versions import BANKS_ARE_NOTIFIED
+from ropewalk.systems.payments.rule_versions import BANKS_ARE_NOTIFIED, REPORTS_SHOW_POSTING
 
 _PACS_008: Final = "pacs.008.001.08"
 _PACS_004: Final = "pacs.004.001.10"
@@ -66,7 +68,7 @@ def publish_pending(record: Record, payment: Payment) -> None:
     """Tell the creditor's bank that a payment waits for its decision."""
     if record.rules >= BANKS_ARE_NOTIFIED:
         bank = payment.transfer.creditor_agent.routing
-        record.outgoing.publish(Event(_PENDING, bank, encode_value(report(payment))))
+        record.outgoing.publish(Event(_PENDING, bank, encode_value(report(payment, rules=record.rules))))
 
 
 def publish_pending_recall(record: Record, payment: Payment, recall: Recall) -> None:
@@ -111,15 +113,20 @@ def close(record: Record, payment: Payment, reason: str, *, time_ns: int) -> Non
     payment.asks, payment.stand = False, None
     if not reason:
         record.archive.add(payment.transfer, end_ns=record.ledger.last_timestamp)
-    publish(record, report(payment))
+    publish(record, report(payment, rules=record.rules))
     if payment.peer >= 0:
-        publish_answer(record, about_payment(payment.transfer.uetr), report(payment))
+        publish_answer(record, about_payment(payment.transfer.uetr), report(payment, rules=record.rules))
 
 
-def report(payment: Payment) -> StatusReport:
-    """Return a payment's status report."""
-    decided_ns = payment.decided_ns or payment.taken_ns
-    return _report(payment.transfer, payment.status, payment.reason, time_ns=decided_ns)
+def report(payment: Payment, *, rules: int) -> StatusReport:
+    """Return a payment's status report. It says ACCC only once the creditor is credited.
+
+    A bank's PDNG or RJCT after ACWP is reported as ACWP. Either would tell the sender that no money has moved.
+    """
+    status: str = payment.status
+    if rules >= REPORTS_SHOW_POSTING and (posting := payment.posting) is not None:
+        status = posting.status if posting.status in (Status.ACCEPTED, BLOCKED) else WITHOUT_POSTING
+    return _report(payment.transfer, status, payment.reason, time_ns=payment.decided_ns or payment.taken_ns)
 
 
 def rejection(transfer: CreditTransfer, reason: str, *, time_ns: int) -> StatusReport:
@@ -232,7 +239,7 @@ def _report(transfer: CreditTransfer, status: str, reason: str, *, time_ns: int)
         original=original_of(transfer),
         status=status,
         reasons=_reasons(reason),
-        accepted=moment(time_ns) if status == Status.ACCEPTED else "",
+        accepted=moment(time_ns) if status in (Status.ACCEPTED, WITHOUT_POSTING) else "",
         instructing=transfer.creditor_agent if transfer.creditor_agent.routing else model.NO_AGENT,
         instructed=transfer.debtor_agent if transfer.debtor_agent.routing else model.NO_AGENT,
     )

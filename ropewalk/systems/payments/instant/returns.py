@@ -101,6 +101,11 @@ def _match_announced(record: Record, payment: Payment, message: PaymentReturn, k
     return key
 
 
+def is_named(payment: Payment, returned: Returned, name: str) -> bool:
+    """Return True if `name` is a return's id or its message's id. Only the former outlasts the payment's eviction."""
+    return name == returned.message or returned.key == _key(payment.transfer.creditor_agent.routing, name)
+
+
 def _all_returns(payment: Payment) -> list[Returned]:
     return [*payment.returns, *(each.wanted for each in payment.returning)]
 

@@ -21,12 +21,16 @@ class Kind(NamedTuple):
 
 
 class Text(NamedTuple):
-    """A text element at the slash-separated `path`. `field` names the view's attribute, dotted if nested."""
+    """A text element at the slash-separated `path`. `field` names the view's attribute, dotted if nested.
+
+    If it is absent, the first of `other_paths` that is present is read.
+    """
 
     path: str
     field: str
     kind: Kind
     is_needed: bool = False
+    other_paths: Sequence[str] = ()
 
 
 class Fixed(NamedTuple):

@@ -203,6 +203,12 @@ _RESOLUTION: Final[Layout] = (
     *_original(_DETAILS, needs_uetr=True),
     Text(f"{_DETAILS}/TxCxlSts", "status", fields.CODE),
     *_reasons(f"{_DETAILS}/CxlStsRsnInf"),
+    Text(
+        f"{_DETAILS}/RsltnRltdInf/TxId",
+        "return_id",
+        fields.TEXT_35,
+        other_paths=("CrrctnTx/IntrBk/TxId", "RsltnRltdInf/TxId"),
+    ),
     Money(
         f"{_DETAILS}/RsltnRltdInf/IntrBkSttlmAmt",
         "amount",

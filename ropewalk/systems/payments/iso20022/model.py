@@ -183,7 +183,7 @@ class Resolution(msgspec.Struct, frozen=True, tag="camt.029", kw_only=True):
     """camt.029.001.09: the answer to a cancellation request.
 
     `confirmation` answers the case (IPAY, PECR, RJCR, PDCR), `status` the transaction (ACCR, RJCR, PDCR). `amount` is
-    the amount to return.
+    the amount to return, and `return_id` names its pacs.004 by `RtrId` or `MsgId`.
     """
 
     message_id: str
@@ -199,6 +199,7 @@ class Resolution(msgspec.Struct, frozen=True, tag="camt.029", kw_only=True):
     reasons: Sequence[Reason] = ()
     case_customer: str | msgspec.UnsetType = msgspec.UNSET
     amount: Amount | msgspec.UnsetType = msgspec.UNSET
+    return_id: str | msgspec.UnsetType = msgspec.UNSET
 
 
 Message: TypeAlias = CreditTransfer | StatusReport | PaymentReturn | StatusRequest | CancellationRequest | Resolution

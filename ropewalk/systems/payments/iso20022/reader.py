@@ -123,7 +123,9 @@ class _Reader:
 
     def _read(self, field: fields.Field, places: "Places", values: Fields) -> None:
         match field:
-            case fields.Text(path, name, kind, is_needed):
+            case fields.Text(path, name, kind, is_needed, other_paths):
+                if other_paths:
+                    path = next(filter(places.at, (path, *other_paths)), path)
                 element = self._one(places, path, is_needed=is_needed)
                 if element is not None:
                     _put(values, name, self._text(path, element, kind))
@@ -227,6 +229,14 @@ class Places:
     def at(self, path: str) -> list[etree._Element]:
         """Return the elements at a path, in document order."""
         return self._found.get(path, [])
+
+    def texts(self, path: str) -> list[str]:
+        """Return the texts of the elements at a path, without surrounding blanks."""
+        return [(each.text or "").strip(BLANKS) for each in self.at(path)]
+
+    def differs(self, path: str, expected: str) -> bool:
+        """Return True if an element at a path has another text."""
+        return any(each != expected for each in self.texts(path))
 
     def repeated(self) -> list[str]:
         """Return the paths that match more than one element."""

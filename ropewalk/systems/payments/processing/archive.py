@@ -50,6 +50,8 @@ class Table(IntEnum):
     SHARED_UETRS = 23  # checksum of a UETR: the keys of the payments that used it after the first
     DELIVERED_LINES = 24  # as `DELIVERED_ROWS`, and instead of it: the piece's lines, without batch numbers
     FOLLOW_UPS = 25  # checksum of an evicted instant payment's key: its `FollowUps`
+    DOCUMENTS = 26  # checksum of an instant payment's key and a `DocumentKind`: day of arrival, compressed XML
+    DOCUMENTS_BY_DAY = 27  # day of arrival, that checksum
 
     def key(self, *parts: int | bytes) -> bytes:
         """Return a key of this table, or a prefix of its keys."""

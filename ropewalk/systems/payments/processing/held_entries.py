@@ -1,6 +1,8 @@
-"""Entries held for an operator, because they fit several original entries equally well.
+"""Entries held for an operator, because they fit several original entries equally well, or are marked for OFAC.
 
     return, correction, dishonor, reversal ─► held ─► DecideHeldEntry ─► the next window applies or rejects it
+
+A suspect entry (`screening`) is its own only candidate.
 
 A held entry stays pending. Time limits are judged by the day on which it was held, so the operator's delay makes no
 return late.

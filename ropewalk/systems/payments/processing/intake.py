@@ -39,8 +39,10 @@ from ropewalk.systems.payments.processing.limits import ERRORS_TOLD_MAX
 from ropewalk.systems.payments.processing.messages import FileAccepted, FileError, FileRefused
 from ropewalk.systems.payments.processing.remittance import text_of
 from ropewalk.systems.payments.processing.schedule import due, return_due, same_day_cents_max
+from ropewalk.systems.payments.processing.screening import unsupported_fields
 from ropewalk.systems.payments.processing.state import State
 from ropewalk.systems.payments.rule_versions import (
+    ACH_FILES_ARE_SCREENED,
     BANKS_ARE_ISOLATED,
     ENDS_AND_CASES_VARY,
     FILES_ARE_READ_IN_PARTS,
@@ -67,6 +69,8 @@ class Judged(NamedTuple):
     whole: Totals
     shards: list[int]
     warnings: list[FileError]
+    unsupported: list[FileError]
+    """The errors of `screening`, in all shards' batches. Only the home shard refuses a file for them."""
     fingerprints: NDArray[np.uint64] | None = None
     """The fingerprints of this shard's batches, if they were computed ahead."""
 
@@ -96,9 +100,10 @@ def judge(
     whole = Totals(reading.batches, reading.entries, reading.debit_cents, reading.credit_cents)
     warnings = [_told(problem) for problem in reading.warnings[:ERRORS_TOLD_MAX]]
     if state.rules >= IGNORED_FIELDS_ARE_REPORTED:
-        warnings = [*ignored_fields(contents), *warnings]
+        warnings = [*ignored_fields(contents, rules=state.rules), *warnings]
     fingerprints = None if content.ahead is None else content.ahead.fingerprints[is_own]
-    return Judged(own, batches, errors, whole, np.unique(shards).tolist(), warnings, fingerprints)
+    unsupported = unsupported_fields(contents) if state.rules >= ACH_FILES_ARE_SCREENED else []
+    return Judged(own, batches, errors, whole, np.unique(shards).tolist(), warnings, unsupported, fingerprints)
 
 
 def take_in(

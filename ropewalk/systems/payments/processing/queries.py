@@ -109,10 +109,11 @@ def held_view(state: State, file: HeldFile) -> views.HeldView:
 
 def _held_entry(state: State, held: HeldEntry) -> views.HeldEntryView:
     outcome = "rejected" if held.original is None else "matched"
+    is_suspect = [(each.file, each.row) for each in held.candidates] == [(state.number_of(held.file), held.row)]
     return views.HeldEntryView(
         state.number_of(held.number), state.number_of(held.file), _entry(state.files[held.file], held.row),
         _day(held.day), held.candidates, outcome if held.decided_ns else "waiting", held.original, held.who, held.why,
-        held.decided_ns,
+        held.decided_ns, is_suspect,
     )  # fmt: skip
 
 

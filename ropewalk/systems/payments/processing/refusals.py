@@ -4,7 +4,7 @@
     R04  invalid account number for that bank       R23  credits refused
     R03  no such account                            R12  sold to another institution
     R02  closed                                     R08  payments stopped
-    R16  frozen                                     R29  debits not authorized, corporate
+    R16  frozen, or rejected as an OFAC suspect     R29  debits not authorized, corporate
     R15  holder deceased                            R10  debits not authorized, consumer
     R14  representative payee deceased              R09  the funds exist but are reserved
     R17  a reversal without a matching entry        R01  insufficient funds

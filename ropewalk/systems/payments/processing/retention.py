@@ -1,4 +1,4 @@
-"""Deletion of ACH files, deliveries and return files after the retention period.
+"""Deletion of ACH files, deliveries, return files and the XML of instant payments after the retention period.
 
 The period counts from the last day on which one of a file's entries settled or was returned. The ledger's transfers
 and the windows' net positions stay.
@@ -27,6 +27,8 @@ def expire_step(state: State, *, time_ns: int) -> None:
     if due_ns is None or due_ns > time_ns:
         return
     kept_from_day = time_ns // DAY_NS - state.retention_days
+    if _delete_documents(state, kept_from_day):
+        return
     entries = 0
     rows = state.archive.page(Table.EXPIRY.key(), Table.EXPIRY.key(kept_from_day), limit=FILES_DELETED_STEP)
     if not rows:
@@ -47,6 +49,16 @@ def expire_step(state: State, *, time_ns: int) -> None:
         entries += file.record.entries
         if entries >= state.steps.entries:
             return
+
+
+def _delete_documents(state: State, kept_from_day: int) -> bool:
+    """Delete some expired XML of instant payments. Return False if there is none."""
+    end = Table.DOCUMENTS_BY_DAY.key(kept_from_day)
+    rows = state.archive.page(Table.DOCUMENTS_BY_DAY.key(), end, limit=ROWS_DELETED_STEP)
+    for key, _ in rows:
+        state.archive.delete(key)
+        state.archive.delete(Table.DOCUMENTS.key(key[len(end) :]))
+    return bool(rows)
 
 
 def _delete_deliveries(state: State, window: int) -> bool:

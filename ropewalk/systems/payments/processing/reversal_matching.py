@@ -31,6 +31,7 @@ from ropewalk.systems.payments.processing.refusals import (
     IMPROPER_REVERSAL,
     Codes,
 )
+from ropewalk.systems.payments.processing.screening import screen_entries
 from ropewalk.systems.payments.processing.state import State
 from ropewalk.systems.payments.rule_versions import ORIGINALS_MATCH_IN_FULL
 
@@ -50,17 +51,21 @@ _Places = list[tuple[int, int]]
 
 
 def reversals_of(state: State, file: File, rows: Places, *, day: int) -> tuple[Places, NDArray[np.int64], Codes]:
-    """Match the reversals among some entries, and hold the ambiguous ones.
+    """Match the reversals among some entries, and hold the ambiguous ones and the OFAC suspects.
 
-    Return the other rows, the (file, row) that each reverses or -1, and the return code R17 for unmatched reversals.
+    Return the other rows, the (file, row) that each reverses or -1, and the return codes: R17 for unmatched
+    reversals, and R16 for rejected suspects.
     """
     originals = np.full((rows.size, 2), -1, "i8")
-    if not file.batches["is_reversal"].any():
-        return rows, originals, np.zeros(rows.size, "u1")
-    is_reversal = file.batches["is_reversal"][file.entries["batch"][rows]]
-    for row, original in _matched(state, file, rows[is_reversal], day=day).items():
-        originals[np.searchsorted(rows, row)] = original
-    codes = np.where(is_reversal & (originals[:, 0] < 0), IMPROPER_REVERSAL, 0).astype("u1")
+    held_before = state.held_entries.count
+    codes = screen_entries(state, file, rows, day=day)
+    if file.batches["is_reversal"].any():
+        is_reversal = file.batches["is_reversal"][file.entries["batch"][rows]]
+        for row, original in _matched(state, file, rows[is_reversal], day=day).items():
+            originals[np.searchsorted(rows, row)] = original
+        codes[is_reversal & (originals[:, 0] < 0)] = IMPROPER_REVERSAL
+    elif state.held_entries.count == held_before:
+        return rows, originals, codes
     going = file.state["marks"][rows] & Marks.HELD == 0
     return rows[going], originals[going], codes[going]
 

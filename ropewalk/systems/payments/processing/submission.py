@@ -148,6 +148,8 @@ def _new(state: State, command: SubmitFile, content: IncomingFile, *, time_ns: i
         return judged
     if (deleted := state.files.deleted_as(judged.contents, content.ahead)) is not None:
         return _deleted(state.number_of(deleted))
+    if judged.unsupported:
+        return intake.refused("unsupported", judged.unsupported)
     if len(judged.shards) > 1:
         waits = state.held.waiting(name) if command.holds_repeats else None
         if waits is not None:

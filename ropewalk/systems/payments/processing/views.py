@@ -119,6 +119,8 @@ class CandidateView(msgspec.Struct, frozen=True):
 class HeldEntryView(msgspec.Struct, frozen=True):
     """An `entry` of `file` that is or was held for an operator, because it fits several `candidates`.
 
+    If it `is_suspect`, it is marked for OFAC instead, and is its own only candidate.
+
     `state` is waiting, matched (to `original`) or rejected, and `who` decided. `held` is the day of its first window.
     """
 
@@ -132,6 +134,7 @@ class HeldEntryView(msgspec.Struct, frozen=True):
     who: str
     why: str
     decided_ns: int
+    is_suspect: bool = False
 
 
 class PositionView(msgspec.Struct, frozen=True):

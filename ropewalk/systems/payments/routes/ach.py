@@ -198,7 +198,7 @@ DECIDE_HELD_FILE: Final = ACH.endpoint(
     answer=cast("type[FileAccepted | Done]", FileAccepted | Done), handler=_decide, method="POST", needs="operate",
 )  # fmt: skip
 LIST_HELD_ENTRIES: Final = ACH.pages(
-    "/held-entries", "List returns, corrections and reversals that are or were held because they fit several entries",
+    "/held-entries", "List entries that are or were held because they fit several originals, or are marked for OFAC",
     Paged, row=views.HeldEntryView, cursor="number",
     to_command=lambda asked: ask_for.ListHeldEntries(_after(asked), asked.limit),
 )  # fmt: skip

@@ -104,7 +104,7 @@ async def _submit(service: ServiceHandle, http: HttpRequest, *, holds_repeats: b
 def _holds(repeats: str | None) -> bool:
     if repeats not in (None, "warn", "hold"):
         raise bad_request(f"Invalid value of repeats {repeats!r}. Use warn or hold.")
-    return repeats == "hold"
+    return repeats != "warn"
 
 
 async def _outcome(service: ServiceHandle, reply: Reply, *, shard: int, terms: CallOptions) -> Reply:
@@ -134,7 +134,7 @@ async def _take(
 
 async def _send(service: ServiceHandle, command: SubmitFile, *, shard: int, terms: CallOptions) -> Reply:
     """Submit an ACH file. If the reply may be an outdated one cached for its request id, resubmit without it."""
-    send = partial(ACH.submit, service, command, partition=shard)
+    send = partial(_submit_command, service, command, shard=shard)
     first: Reply | Problem
     try:
         first = reply = await send(terms)
@@ -157,6 +157,16 @@ async def _send(service: ServiceHandle, command: SubmitFile, *, shard: int, term
     if isinstance(first, Problem):
         raise first
     return first
+
+
+async def _submit_command(service: ServiceHandle, command: SubmitFile, terms: CallOptions, *, shard: int) -> Reply:
+    try:
+        return await ACH.submit(service, command, terms, partition=shard)
+    except Problem as refused:
+        if refused.name != "key_reused" or not command.holds_repeats:
+            raise
+    # Release 0.9.0 stored the same request without `holds_repeats`. A used key only returns its stored reply.
+    return await ACH.submit(service, replace(command, holds_repeats=False), terms, partition=shard)
 
 
 async def _is_open_again(service: ServiceHandle, undecided: FileUndecided, *, shard: int, terms: CallOptions) -> bool:
@@ -226,13 +236,13 @@ async def _send_parts(service: ServiceHandle, upload: Upload, terms: CallOptions
 
 _REPEATS: Final = Parameter(
     "repeats",
-    "If a batch repeats one of the last days: warn, or hold the file until somebody releases it. "
+    "If a batch repeats one of the last days: hold the file until somebody releases it (the default), or warn. "
     "A service that was started with --hold-repeats always holds it.",
 )
 
 
 def file_operations(*, holds_repeats: bool) -> tuple[Operation, ...]:
-    """Return the ACH upload operation. With `holds_repeats`, always hold files with duplicate batches."""
+    """Return the ACH upload operation. With `holds_repeats`, hold duplicate batches even with `repeats=warn`."""
     return (
         Operation(
             method="POST",

@@ -17,11 +17,11 @@ import msgspec
 
 from ropewalk.coordination.uniqueness import claimed, has_unique
 from ropewalk.core import Paged, limit_description
-from ropewalk.errors import Rejected
+from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.http import CallOptions, EncodedRouter, Endpoint, Problem, operations_of
 from ropewalk.runtime import Operation, Reply, ServiceHandle
 from ropewalk.systems.payments.banks.limits import PAGE_MAX
-from ropewalk.systems.payments.cards.cards import UNKNOWN_CARD, UNKNOWN_TOKEN, bins_overlap
+from ropewalk.systems.payments.cards.cards import OTHER_KEY, UNKNOWN_CARD, UNKNOWN_TOKEN, bins_overlap
 from ropewalk.systems.payments.cards.commands import (
     AnyReply,
     BlockCard,
@@ -41,9 +41,10 @@ from ropewalk.systems.payments.cards.commands import (
     StandInView,
     encode_command,
 )
+from ropewalk.systems.payments.cards.key_watch import is_other_key
 from ropewalk.systems.payments.cards.limits import CARDS_ISSUED_MAX
 from ropewalk.systems.payments.cards.masking import masked
-from ropewalk.systems.payments.cards.tokens import CardKey, is_card_number
+from ropewalk.systems.payments.cards.tokens import CardKey, CardKeyFile, is_card_number
 from ropewalk.systems.payments.routes.ownership import BY_HANDLER, BY_ROUTING, bank_of
 
 A = TypeVar("A")
@@ -279,6 +280,9 @@ def issue_cards(key: CardKey | None = None) -> Endpoint[PlasticCards, CardsDone]
 
     async def issue(service: ServiceHandle, asked: PlasticCards, terms: CallOptions) -> Reply:
         bins = await _bins_of(service, asked.routing, terms)
+        # A shard without cards would accept any key.
+        if len(service.partitions) > 1 and await is_other_key(service, _known(key)):
+            _CARDS.accepted(OTHER_KEY)
         command = IssueCards([new(each, asked.routing, bins) for each in asked.cards], _known(key).check)
         return await _CARDS.submit(service, command, terms, partition=service.partition_of(asked.routing))
 
@@ -323,4 +327,6 @@ def _known(key: CardKey | None) -> CardKey:
         raise Rejected(
             "The card key is missing. Card numbers are hidden with it. Supply the key, or use the service over HTTP."
         )
+    if isinstance(key, CardKeyFile) and not key.is_open:
+        raise NotAccepted("The node is starting, and has no card key yet. Try again.", retry_after_s=0.1)
     return key

@@ -50,7 +50,7 @@ from ropewalk.runtime import (
 from ropewalk.systems.payments.banks.limits import PAGE_MAX
 from ropewalk.systems.payments.instant import messages as ask_for
 from ropewalk.systems.payments.instant.messages import DocumentKind, InstantSettings, PaymentView, PolicySet
-from ropewalk.systems.payments.instant.record import Status
+from ropewalk.systems.payments.instant.record import BLOCKED, WITHOUT_POSTING, Status
 from ropewalk.systems.payments.instant.shards import uetr_of
 from ropewalk.systems.payments.iso20022.assigned_uetrs import is_assigned
 from ropewalk.systems.payments.iso20022.documents import pack_document, parse_document, unpack_document
@@ -74,7 +74,9 @@ from ropewalk.systems.payments.iso20022.schemas import Schemas
 from ropewalk.systems.payments.iso20022.writer import write
 from ropewalk.systems.payments.iso20022.xml_parser import parse
 from ropewalk.systems.payments.routes.instant_answers import take_answer
+from ropewalk.systems.payments.routes.instant_rejections import rejection_of
 from ropewalk.systems.payments.routes.instant_routing import INSTANT, do, locate, look, status_of
+from ropewalk.systems.payments.routes.older_leaders import advising_upgrade
 from ropewalk.systems.payments.routes.ownership import BY_HANDLER, BY_ROUTING, bank_of, check_message_senders
 from ropewalk.systems.payments.routes.requests import ACCOUNT, ROUTING, number, signed_reader
 from ropewalk.systems.payments.routes.statements import XML, accepted
@@ -103,12 +105,12 @@ class Decision(msgspec.Struct, frozen=True):
 class AccountPolicy(msgspec.Struct, frozen=True, omit_defaults=True):
     """An account's policy for instant payments, and who sets it.
 
-    `arrivals` is accept or ask. `recalls` is ask, accept or refuse.
+    `arrivals` is accept or ask. `recalls` is ask, accept or refuse. An omitted member keeps its value.
     """
 
     who: str
-    arrivals: str = "accept"
-    recalls: str = "ask"
+    arrivals: str | None = None
+    recalls: str | None = None
     why: str = ""
     routing: str = ""
     number: str = ""
@@ -162,6 +164,8 @@ class Desk:
         content = await body_of(http, bytes_max=MESSAGE_BYTES_MAX)
         parts, envelope = self._parse(content, sender=http.query_params.get("sender", ""))
         check_message_senders(verified_caller(http), envelope)
+        if (rejection := await rejection_of(service, http, parts, envelope.message)) is not None:
+            return self.answer(rejection, VectorClock(), asked=envelope.header)
         response = await self._process(service, http, parts, envelope)
         if ignored := ignored_elements(parts, envelope.message):
             # ISO 20022's answers have no place for a warning.
@@ -177,7 +181,7 @@ class Desk:
         if isinstance(message, (StatusReport, Resolution)):
             outcome, token = await take_answer(service, http, message, envelope.header)
             response = self.answer(outcome, token, asked=envelope.header)
-            if message.status == Status.REJECTED and outcome.status == Status.ACCEPTED:
+            if message.status == Status.REJECTED and outcome.status in (Status.ACCEPTED, WITHOUT_POSTING, BLOCKED):
                 warning = "The payment has settled, and RJCT moves no money. Return it with a pacs.004."
                 add_warning_headers(response, [warning])
             return response
@@ -351,7 +355,8 @@ async def _payments(service: ServiceHandle, body: _ListPayments, terms: CallOpti
 
 async def _set_policy(service: ServiceHandle, body: AccountPolicy, terms: CallOptions) -> Reply:
     command = ask_for.SetPolicy(body.routing, body.number, body.arrivals, body.recalls, body.who, body.why)
-    return await INSTANT.submit(service, command, terms, partition=service.partition_of(command.routing))
+    with advising_upgrade():
+        return await INSTANT.submit(service, command, terms, partition=service.partition_of(command.routing))
 
 
 async def _waiting(service: ServiceHandle, query: ask_for.ListWaiting, terms: CallOptions) -> Reply:

@@ -17,6 +17,7 @@ from ropewalk.http import Problem
 from ropewalk.runtime import ServiceHandle
 from ropewalk.systems.payments.instant.limits import WORDS_MAX
 from ropewalk.systems.payments.instant.messages import (
+    AgreeByReturn,
     AgreeToRecall,
     AnswerPayment,
     AnswerRecall,
@@ -25,12 +26,13 @@ from ropewalk.systems.payments.instant.messages import (
     ReportPosting,
 )
 from ropewalk.systems.payments.instant.posting_statuses import POSTING_STATUSES
-from ropewalk.systems.payments.instant.record import CURRENCY, Status
+from ropewalk.systems.payments.instant.record import BLOCKED, CURRENCY, Status
 from ropewalk.systems.payments.instant.responses import PARTLY_ACCEPTED
 from ropewalk.systems.payments.iso20022.faults import Fault
 from ropewalk.systems.payments.iso20022.layouts import BY_VIEW
 from ropewalk.systems.payments.iso20022.model import NO_AGENT, Header, Resolution, StatusReport
 from ropewalk.systems.payments.routes.instant_routing import do, has_posting_status, locate, look
+from ropewalk.systems.payments.routes.older_leaders import advising_upgrade
 
 _Answer = StatusReport | Resolution
 
@@ -40,7 +42,6 @@ _POSTED: Final = (Status.ACCEPTED, Status.SETTLED)
 _ACCEPTS_PAYMENT: Final = ("ACTC", "ACWP", "ACCP", "ACSP", *_POSTED)
 _ACCEPTS_RECALL: Final = ("IPAY", "CNCL", PARTLY_ACCEPTED)
 _UNDECIDED: Final = ("PDNG", "PDCR")
-_BLOCKED: Final = "BLCK"
 _AMOUNT: Final = "RsltnRltdInf/IntrBkSttlmAmt"
 
 
@@ -54,7 +55,7 @@ async def take_answer(
     try:
         if await _follows_acwp(service, http, answer, header):
             return await _submit(service, http, answer, header, is_follow_up=True)
-        if code == _BLOCKED:
+        if code == BLOCKED:
             raise _invalid("TxInfAndSts/TxSts", f"it is {code!r}", "accept the payment with ACWP first")
         if code in _UNDECIDED:
             return await _present_status(service, http, answer)
@@ -83,7 +84,8 @@ async def _submit(
     who = author if caller is None else caller.name
     command = _command_of(answer, who or "the creditor's bank", is_follow_up=is_follow_up)
     addressee = answer.instructed if isinstance(answer, StatusReport) else answer.assignee
-    return await do(service, http, command, author=author, addressee=addressee.routing)
+    with advising_upgrade():
+        return await do(service, http, command, author=author, addressee=addressee.routing)
 
 
 def _code_of(answer: _Answer) -> str:
@@ -137,8 +139,11 @@ def _command_of(answer: _Answer, who: str, *, is_follow_up: bool) -> AnswerPayme
     if isinstance(answer, StatusReport):
         return ReportPosting(*decision, code) if is_follow_up else AnswerPayment(*decision)
     amount_cents = _agreed_cents(answer) if accept else 0
-    if amount_cents or code == PARTLY_ACCEPTED:
-        return AgreeToRecall(*decision, answer.case_id, amount_cents, is_partial=code == PARTLY_ACCEPTED)
+    is_partial = code == PARTLY_ACCEPTED
+    if accept and answer.return_id:
+        return AgreeByReturn(*decision, answer.case_id, amount_cents, is_partial, answer.return_id)
+    if amount_cents or is_partial:
+        return AgreeToRecall(*decision, answer.case_id, amount_cents, is_partial)
     return AnswerRecall(*decision, answer.case_id)
 
 

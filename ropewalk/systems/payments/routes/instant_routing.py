@@ -43,7 +43,7 @@ from ropewalk.systems.payments.instant.messages import (
     Take,
     TakeCustomerRecall,
 )
-from ropewalk.systems.payments.instant.record import Status
+from ropewalk.systems.payments.instant.record import WITHOUT_POSTING, Status
 from ropewalk.systems.payments.instant.shards import subject_of, uetr_of, unsuited
 from ropewalk.systems.payments.iso20022.model import (
     CancellationRequest,
@@ -208,6 +208,14 @@ async def locate(
     return sides[0].shard, sides[0].key
 
 
+async def payments_of_bank(service: ServiceHandle, http: HttpRequest, uetr: str, *, bank: str) -> list[PaymentView]:
+    """Return the payments with a UETR that a bank has sent or received. A limited caller gets only its own bank's."""
+    bank = bank_of(verified_caller(http)) or bank
+    shards = [service.partition_of(bank)] if bank else range(len(service.partitions))
+    views = [side.view for shard in shards for side in await _sides_in(service, http, uetr, shard)]
+    return [each for each in views if not bank or bank in (each.debtor_routing, each.creditor_routing)]
+
+
 async def has_posting_status(
     service: ServiceHandle, http: HttpRequest, uetr: str, *, author: str, addressee: str
 ) -> bool:
@@ -271,7 +279,7 @@ def _answer_to_unknown(command: Take | Decide | DecideRecall) -> StatusReport | 
         case Take(CancellationRequest() as request):
             return responses.recall_rejection(request, "NOOR", time_ns=now_ns())
         case _:
-            raise Problem(HTTPStatus.NOT_FOUND, "unknown_payment", _UNKNOWN.format(uetr_of(command)))
+            raise Problem(HTTPStatus.NOT_FOUND, "unpayments_of_bank", _UNKNOWN.format(uetr_of(command)))
 
 
 async def _sides_of(
@@ -350,4 +358,4 @@ async def _next(heard: EventWatch, *, wait_s: float) -> NumberedEvent | None:
 def _has_moved(message: StatusReport | Resolution) -> bool:
     """Return True if a response reports that money has moved."""
     said = message.status if isinstance(message, StatusReport) else message.confirmation
-    return said in (Status.ACCEPTED, Status.SETTLED, "IPAY", responses.PARTLY_ACCEPTED)
+    return said in (Status.ACCEPTED, Status.SETTLED, WITHOUT_POSTING, "IPAY", responses.PARTLY_ACCEPTED)

@@ -30,7 +30,13 @@ from ropewalk.http import (
 from ropewalk.net import DEFAULT_PRIORITY, Priority
 from ropewalk.runtime import LEVEL_PARAMETERS, Parameter, Reply, ServiceHandle
 from ropewalk.systems.payments.banks.limits import PAGE_MAX
-from ropewalk.systems.payments.processing.messages import AnyReply, FileRefused, OpenAccounts, encode_command
+from ropewalk.systems.payments.processing.messages import (
+    AnyReply,
+    FileRefused,
+    OpenAccounts,
+    OpenInstitution,
+    encode_command,
+)
 from ropewalk.systems.payments.routes.ownership import BANK
 from ropewalk.systems.payments.routes.shard_routing import answer_of, shard_of_command
 
@@ -74,6 +80,12 @@ class AchInterface(EncodedRouter):
         Raises Problem if it is refused, or its request id was used for another command.
         """
         _check_numbers(command)
+        if isinstance(command, OpenInstitution) and command.own_books and command.debit_cap_cents is msgspec.UNSET:
+            detail = (
+                "A bank with its own books can pay without funds here, so it needs a net debit cap. Send "
+                "debit_cap_cents, or null to let it owe any amount."
+            )
+            raise Problem(HTTPStatus.UNPROCESSABLE_ENTITY, "debit_cap", detail)
         if terms.caller is not None and isinstance(command, OpenAccounts):
             for account in command.accounts:
                 check_owner(terms.caller, BANK, account.routing)

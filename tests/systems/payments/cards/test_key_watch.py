@@ -1,12 +1,16 @@
-"""A node whose card key differs says so, and still handles the cards that it recognises."""
+"""A node whose card key differs is refused at its start, or else says so."""
+
+from pathlib import Path
 
 import pytest
 
 from ropewalk import open_engine, open_node
+from ropewalk.errors import Rejected
 from ropewalk.systems.payments.cards.client import connected_cards
+from ropewalk.systems.payments.cards.key_watch import admit_key, is_other_key
 from ropewalk.systems.payments.cards.server import Terms, serving_cards
 from ropewalk.systems.payments.cards.specification import load_specification
-from ropewalk.systems.payments.cards.tokens import new_key
+from ropewalk.systems.payments.cards.tokens import CardKeyFile, new_key, open_key
 from tests.attention import findings
 from tests.systems.payments.cards.bank import BIN, KEY
 from tests.systems.payments.cards.served import NOW_NS, message, open_bank, service
@@ -34,3 +38,18 @@ async def test_only_the_shard_with_another_keys_cards_needs_attention() -> None:
         async with connected_cards(*address, specification) as acquirer:
             codes = [(await acquirer.ask(message("0100", bin_=each)))["39"] for each in (BIN, "510000")]
         assert codes == ["00", "14"]
+
+
+async def test_a_key_is_created_only_without_cards_and_another_is_refused(tmp_path: Path) -> None:
+    async with open_node(service(2), open_engine("memory:"), clock_ns=lambda: NOW_NS) as node:
+        key = CardKeyFile(tmp_path / "first.key")
+        await admit_key(node, key)
+        await open_bank(node, cards=1, partition=node.partition_of(HARBOR), key=key)
+        await admit_key(node, CardKeyFile(key.path))
+        with pytest.raises(Rejected, match=r"There is no card key .* but the data has cards"):
+            await admit_key(node, CardKeyFile(tmp_path / "other.key"))
+        assert list(tmp_path.iterdir()) == [key.path]
+        other = open_key(tmp_path / "other.key")
+        with pytest.raises(Rejected, match=f"{other.check.hex()}, and theirs {key.check.hex()}"):
+            await admit_key(node, CardKeyFile(tmp_path / "other.key"))
+        assert [await is_other_key(node, each) for each in (key, other)] == [False, True]

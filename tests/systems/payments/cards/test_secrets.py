@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 from prometheus_client import generate_latest
 
 from ropewalk import open_engine, open_node
@@ -22,7 +23,7 @@ from tests.systems.payments.cards.bank import KEY, number_of
 from tests.systems.payments.cards.served import NOW_NS, message, naming, open_bank, service, submit
 from tests.systems.payments.processing.town import HARBOR
 
-SPECIFICATION = load_specification()
+SPECIFICATION = replace(load_specification(), verified_fields=("52", "55"))
 CARD = 918_273_645
 NUMBER = number_of(CARD)
 TRACK_1, TRACK_2, TRACK_3 = f"B{NUMBER}^ROPE/WALK^29121010000", f"{NUMBER}=29121019876543210", "013141592653589"
@@ -62,6 +63,7 @@ async def talk(folder: Path) -> list[Fields]:
                 hold, {**hold, "t": "0101"}, swiped, message("0220", CARD, 5_00, f90=naming(hold)) | SECRETS,
                 message("0420", CARD, 5_00, f90=naming(swiped)) | SECRETS, message("0100", CARD, 9_999_00) | SECRETS,
                 message("0100", CARD, 1_00, f14="xxxx") | SECRETS, message("0100", 1, 1_00) | SECRETS,
+                message("0100", 1, 1_00) | {number: text for number, text in SECRETS.items() if number != "35"},
             ]  # fmt: skip
             answers += [await client.ask(each) for each in asked]
             reader, writer = await asyncio.open_connection(*address)
@@ -86,7 +88,7 @@ def test_no_secret_is_kept_logged_traced_measured_or_answered(
     caplog.set_level(logging.DEBUG)
     collected().clear()
     answers = asyncio.run(talk(tmp_path))
-    assert [each["39"] for each in answers] == ["00", "00", "00", "00", "00", "51", "30", "14"]
+    assert [each["39"] for each in answers] == ["00", "00", "00", "00", "00", "51", "30", "40", "14"]
 
     files = kept(tmp_path)
     assert masked(NUMBER).encode() in files

@@ -1,21 +1,16 @@
 """Cards from the command line: a service with a card port, cards issued over HTTP, messages sent and answered."""
 
-import asyncio
 import json
 import socket
 from collections.abc import Iterator
-from datetime import UTC, datetime
 from pathlib import Path
 from threading import Thread
 from typing import Any
 
 import pytest
 
-from ropewalk.systems.payments.cards.client import connected_cards
-from ropewalk.systems.payments.cards.specification import load_specification
 from ropewalk.systems.payments.cards.tokens import card_number
 from tests.cli.running import Running, asked, ropewalk, running
-from tests.systems.payments.cards.served import message
 from tests.systems.payments.processing.town import HARBOR
 
 NUMBER = card_number("400000123456789")
@@ -27,7 +22,7 @@ def service(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
     folder = tmp_path_factory.mktemp("books")
     key = str(folder / "card.key")
     words = ("up", "payments", "--engine", f"sqlite:{folder}", "--cards-port", "0", "--cards-key", key)
-    with running(*words, "--cards-warnings") as service:
+    with running(*words) as service:
         open_bank(service)
         yield service
         assert service.stop() == 0
@@ -69,28 +64,18 @@ def test_money_is_held_spent_and_given_back(service: Running) -> None:
     assert asked(service, "payments", "cards", "stand-ins") == []
 
 
-def test_with_warnings_an_approval_names_an_ignored_field(service: Running) -> None:
-    host, _, port = service.started["beside"]["cards"].rpartition(":")
-    request = message("0200", f2=NUMBER, f3="002000", f7=f"{datetime.now(UTC):%m%d%H%M%S}")
-
-    async def ask() -> dict[str, str]:
-        async with connected_cards(host, int(port), load_specification()) as client:
-            return await client.ask(request)
-
-    answer = asyncio.run(ask())
-    assert (answer["39"], answer["44"]) == ("00", "ignored 3")
-
-
 def test_limits_are_listed_in_dollars_as_they_are_given(service: Running) -> None:
     shown = ropewalk("payments", "cards", "list", HARBOR, "--url", service.url).stdout
     assert shown.splitlines()[1].split()[4:6] == ["100.00", "none"]
 
 
-def test_a_limit_of_zero_is_said_to_remove_the_limit(service: Running) -> None:
+def test_a_limit_is_removed_by_none_and_not_by_zero(service: Running) -> None:
     token = asked(service, "payments", "cards", "list", HARBOR)[0]["token"]
     words = ("payments", "cards", "limits", HARBOR, token, "--url", service.url)
-    assert ropewalk(*words, "--limit", "0").stdout.endswith(" no longer has a limit per payment\n")
-    restored = ropewalk(*words, "--limit", "100", "--day-count", "0").stdout
+    zero = ropewalk(*words, "--limit", "0.00")
+    assert (zero.returncode, "`none`" in zero.stderr, "block" in zero.stderr) == (2, True, True)
+    assert ropewalk(*words, "--limit", "none").stdout.endswith(" no longer has a limit per payment\n")
+    restored = ropewalk(*words, "--limit", "100", "--day-count", "none").stdout
     assert restored.endswith(" has the new limits, and no longer has a limit on payments per day\n")
 
 

@@ -36,7 +36,7 @@ def test_a_return_of_a_debit_that_was_sent_twice_waits_for_an_operator(tmp_path:
         )
         files = []
         for modifier, batch in zip("ABC", (debit, debit, back), strict=True):
-            files.append(http.post("/files", content=file_of(batch, modifier=modifier)).json()["file"])
+            files.append(http.post("/files?repeats=warn", content=file_of(batch, modifier=modifier)).json()["file"])
             ropewalk("payments", "ach", "settle", "--url", service.url)
         assert http.get("/reports/progress").json()["entries_held"] == 1
         assert f"{files[0]}/0" in ropewalk("payments", "ach", "held-entries", "--url", service.url).stdout

@@ -80,7 +80,7 @@ def test_a_rejection_and_faults_are_told_and_are_the_exit_code(service: Running,
 
 def test_a_policy_lets_payments_wait(service: Running, tmp_path: Path) -> None:
     told = shown(service, "payments", "instant", "policy", *BARBARA, "--arrivals", "ask", "--who", "OPS")
-    assert told == "arrivals: ask, recalls: ask\n"
+    assert told == "arrivals: ask\n"
     assert asked(service, "payments", "instant", "policy", *BARBARA, "--arrivals", "ask", "--who", "OPS")[0][
         "repeated"
     ]
@@ -90,14 +90,14 @@ def test_a_policy_lets_payments_wait(service: Running, tmp_path: Path) -> None:
     assert asked(service, "payments", "instant", "send", str(waiting))[0]["status"] == "PDNG"
     words = ("payments", "instant", "decide", uetr, "--reject", "BE04", "--who", "GRACE")
     assert asked(service, *words)[0]["reasons"] == "BE04 (missing creditor address)"
-    asked(service, "payments", "instant", "policy", *BARBARA, "--who", "OPS")
+    asked(service, "payments", "instant", "policy", *BARBARA, "--arrivals", "accept", "--who", "OPS")
 
 
 def test_an_ignored_element_is_a_warning_and_no_failure(service: Running, tmp_path: Path) -> None:
     copy = tmp_path / "copy.xml"
-    copy.write_bytes(samples.credit_transfer().replace(b">CLRG<", b">INDA<"))
+    copy.write_bytes(samples.credit_transfer().replace(b"<Dbtr>", b"<InstrForNxtAgt/><Dbtr>"))
     [warning] = asked(service, "payments", "instant", "send", str(copy))[0]["warnings"]
-    assert warning.startswith("GrpHdr/SttlmInf/SttlmMtd was ignored")
+    assert warning.startswith("CdtTrfTxInf/InstrForNxtAgt was ignored")
     assert ropewalk("payments", "instant", "send", str(copy), "--url", service.url).stderr == f"{copy}: {warning}\n"
     assert "<Ustrd>SAILCLOTH" in shown(service, "payments", "instant", "fetch", samples.UETR)
 

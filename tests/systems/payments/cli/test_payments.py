@@ -54,7 +54,7 @@ def test_a_payroll_that_comes_twice_is_held_and_released(service: Running, tmp_p
     first.write_bytes(samples.payroll())
     again.write_bytes(samples.payroll(created="0906"))
     asked(service, "payments", "ach", "submit", str(first))
-    [refused] = asked(service, "payments", "ach", "submit", str(again), "--hold-repeats", code=1)
+    [refused] = asked(service, "payments", "ach", "submit", str(again), code=1)
     [waiting] = asked(service, "payments", "ach", "held")
     assert (waiting["number"], waiting["state"]) == (refused["held"], "waiting")
     words = ("payments", "ach", "release", str(refused["held"]), "--who", "ADA")

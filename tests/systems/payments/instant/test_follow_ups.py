@@ -10,9 +10,10 @@ from msgspec.structs import replace
 from ropewalk.core import checksum
 from ropewalk.errors import Rejected
 from ropewalk.systems.payments.banks.messages import NewAccount, OpenAccounts, OpenInstitution
-from ropewalk.systems.payments.instant import messages
+from ropewalk.systems.payments.instant import documents, messages
 from ropewalk.systems.payments.instant.limits import RETURNS_MAX
 from ropewalk.systems.payments.instant.messages import (
+    AgreeByReturn,
     AgreeToRecall,
     AnswerPayment,
     AnswerRecall,
@@ -35,7 +36,7 @@ from tests.systems.payments.processing.town import HARBOR, MEADOW
 
 PAY = replace(read(samples.credit_transfer()).message, debtor=Party("A", "1"), creditor=Party("B", "1"))
 RECALL, RETURN = read(samples.recall()).message, read(samples.partial_return()).message
-STORED = Path(__file__).parent / "stored/rules-12.xz"
+STORED = Path(__file__).parent / "stored"
 
 on_desks = pytest.mark.parametrize("desk_type", [Together, Apart])
 
@@ -43,7 +44,7 @@ on_desks = pytest.mark.parametrize("desk_type", [Together, Apart])
 class Story:
     """A payment of 51.74 that Meadow has accepted with ACWP, on shards that retain two payments."""
 
-    def __init__(self, desk: Together | Apart) -> None:
+    def __init__(self, desk: Together | Apart, *, accepted: str = "ACWP") -> None:
         self.desk = desk
         self._others = 0
         for bank in (HARBOR, MEADOW):
@@ -51,7 +52,7 @@ class Story:
             desk.change(OpenAccounts([NewAccount(bank, "1", overdraft=True)]))
         desk.send(SetPolicy(MEADOW, "1", "ask", "ask", "OPS", ""))
         desk.send(Take(PAY, document=b"payment"))
-        assert self.send(AnswerPayment(UETR, True, MEADOW, "ACWP 1")) == "ACCC"
+        assert self.send(AnswerPayment(UETR, True, MEADOW, "ACWP 1")) == accepted
 
     def send(self, command: messages.AnyCommand) -> str:
         reply = self.desk.send(command)
@@ -129,15 +130,55 @@ def test_an_amount_is_not_agreed_while_a_return_is_between_shards() -> None:
 
 
 @on_desks
-def test_a_status_after_acwp_outlasts_the_payments_eviction_but_its_xml_does_not(desk_type: type) -> None:
+def test_a_status_after_acwp_and_the_xml_outlast_the_payments_eviction(desk_type: type) -> None:
     story = Story(desk_type(kept=2))
     story.evict()
     assert story.view().posting.status == "ACWP"
-    assert story.send(ReportPosting(UETR, False, MEADOW, "BLCK 2", status="BLCK")) == "ACCC"
+    assert story.send(ReportPosting(UETR, False, MEADOW, "BLCK 2", status="BLCK")) == "BLCK"
     story.evict()
     assert story.view().posting.status == "BLCK"
+    assert document(story.desk, DocumentKind.PAYMENT) == b"payment"
+
+
+def document(desk: Together | Apart, kind: DocumentKind) -> bytes:
+    return msgspec.msgpack.decode(desk.read(GetDocument(UETR, kind)))
+
+
+def test_xml_is_deleted_a_retention_period_after_it_arrived() -> None:
+    desk, day_s = Together(), 86_400
+    desk.town.machine.settings = b"90"
+    story = Story(desk)
+    story.recall()
+    story.agree(1)
+    desk.wait(60 * day_s)
+    story.recall("2")
+    desk.wait(40 * day_s)
+    assert document(desk, DocumentKind.RECALL) == b"recall"
     with pytest.raises(Rejected, match="not retained"):
-        story.desk.read(GetDocument(UETR, DocumentKind.PAYMENT))
+        document(desk, DocumentKind.PAYMENT)
+    desk.wait(60 * day_s)
+    with pytest.raises(Rejected, match="not retained"):
+        document(desk, DocumentKind.RECALL)
+
+
+def test_xml_of_rules_12_moves_to_disk_when_its_payment_is_evicted() -> None:
+    desk = Together(kept=2)
+    desk.town.version = 12
+    story = Story(desk, accepted="ACCC")
+    desk.town.version = 13
+    story.evict()
+    assert document(desk, DocumentKind.PAYMENT) == b"payment"
+    assert "instant.documents" not in desk.town.machine.save().parts
+
+
+def test_records_of_rules_12_keep_xml_within_their_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(documents, "DOCUMENTS_BYTES_MAX", len(b"payment"))
+    desk = Together()
+    desk.town.version = 12
+    Story(desk, accepted="ACCC").recall()
+    assert document(desk, DocumentKind.RECALL) == b"recall"
+    with pytest.raises(Rejected, match="not retained"):
+        document(desk, DocumentKind.PAYMENT)
 
 
 def test_a_returned_recall_is_evicted_and_its_late_answer_stops_no_shard() -> None:
@@ -151,11 +192,11 @@ def test_a_returned_recall_is_evicted_and_its_late_answer_stops_no_shard() -> No
 
 
 def stored_story() -> Story:
-    """The story of the stored sample. Its payment was evicted once, and its recall waits again."""
+    """The story of the sample of rules 13. Its payment was evicted once, and its recall waits again."""
     story = Story(Together(kept=2))
+    story.give_back("CROSSED", 10_00)
     story.recall()
-    story.agree(10_00)
-    story.give_back("AGREED", 10_00)
+    story.send(AgreeByReturn(UETR, True, MEADOW, "", case_id="1", amount_cents=10_00, return_id="CROSSED"))
     story.send(ReportPosting(UETR, False, MEADOW, "BLCK 2", status="BLCK"))
     story.evict()
     story.recall("2")
@@ -163,10 +204,11 @@ def stored_story() -> Story:
 
 
 @pytest.mark.parametrize("source", ["log", "snapshot"])
-def test_a_stored_log_and_snapshot_of_rules_12_open(source: str) -> None:
-    log, parts, blobs = msgspec.msgpack.decode(lzma.decompress(STORED.read_bytes()))
+@pytest.mark.parametrize("rules", [12, 13])
+def test_a_stored_log_and_snapshot_open(source: str, rules: int) -> None:
+    log, parts, blobs = msgspec.msgpack.decode(lzma.decompress((STORED / f"rules-{rules}.xz").read_bytes()))
     desk = Together(kept=2)
-    desk.town.version = 12
+    desk.town.version = rules
     if source == "log":
         for commands in log:
             desk.town.batch(commands)
@@ -208,8 +250,8 @@ def test_a_noted_document_reaches_neither_another_payment_nor_a_later_record() -
     notes = [messages.encode_command(NoteDocument(checksum(each), b"xml")) for each in takes]
     desk.town.batch([notes[0], takes[0], notes[2], takes[1]])
     desk.town.batch([takes[2]])
-    documents = desk.town.machine.instant.record.documents
-    assert [documents.get(f"{UETR[:-4]}{number:04}", DocumentKind.PAYMENT) for number in range(3)] == [
+    record = desk.town.machine.instant.record
+    assert [record.document(f"{UETR[:-4]}{number:04}", DocumentKind.PAYMENT) for number in range(3)] == [
         b"xml",
         b"",
         b"",
@@ -219,7 +261,7 @@ def test_a_noted_document_reaches_neither_another_payment_nor_a_later_record() -
 def test_records_of_rules_11_store_no_xml_and_keep_a_returned_recall() -> None:
     desk = Together(kept=2)
     desk.town.version = 11
-    story = Story(desk)
+    story = Story(desk, accepted="ACCC")
     story.recall()
     story.give_back("ALL", 51_74)
     for number in range(3):

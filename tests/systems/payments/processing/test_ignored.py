@@ -33,12 +33,14 @@ def changed(name: str, layout: Layout, line: int, **values: str) -> bytes:
         ("IAT", IAT_ENTRY, 3, "gateway_ofac_indicator", "0", False),
     ],
 )
-def test_a_field_is_reported_if_it_matters(
+def test_under_rules_12_a_field_is_reported_if_it_matters(
     name: str, layout: Layout, line: int, field: str, value: str, is_reported: bool
 ) -> None:
     reading = read(changed(name, layout, line, **{field: value}))
     assert reading.is_valid
-    assert [each.line for each in ignored_fields(reading.file) if each.field == field] == [line] * is_reported
+    assert [each.line for each in ignored_fields(reading.file, rules=12) if each.field == field] == [
+        line
+    ] * is_reported
 
 
 def test_an_older_record_gets_its_reply_without_the_warning() -> None:

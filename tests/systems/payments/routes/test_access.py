@@ -268,7 +268,8 @@ def test_a_bank_gets_only_its_own_rejections_and_pending_payments(tmp_path, shar
                 uetrs[payee] = samples.UETR[:-9] + payee
                 payment = {
                     "debtor_agent": debtor, "instructing": debtor, "debtor": Party("A", "1"),
-                    "creditor_agent": creditor, "creditor": Party("B", "2"), "uetr": uetrs[payee],
+                    "creditor_agent": creditor, "instructed": creditor, "creditor": Party("B", "2"),
+                    "uetr": uetrs[payee],
                 }  # fmt: skip
                 response = await net.message(payer, samples.credit_transfer(), **payment)
                 assert status(read(response.content)) == ("PDNG", [])

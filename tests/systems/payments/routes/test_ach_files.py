@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator
+from functools import partial
 
 import pytest
 
@@ -69,16 +70,16 @@ def test_more_files_at_once_than_processing_keeps_are_told_to_come_back() -> Non
     asyncio.run(main())
 
 
-def test_a_payroll_that_is_exported_again_is_taken_with_a_warning_or_held() -> None:
+def test_a_payroll_that_is_exported_again_is_held_unless_its_sender_allows_it() -> None:
     async def story(client: httpx.AsyncClient) -> None:
         await open_everything(client)
         first = (await client.post("/files", content=samples.payroll())).json()
         assert "warnings" not in first
-        held = problem(await client.post("/files?repeats=hold", content=samples.payroll(created="0906")))
+        held = problem(await client.post("/files", content=samples.payroll(created="0906")))
         assert (held["status"], held["type"]) == (409, "urn:ropewalk:problem:file_held")
         assert "held as number 0 until somebody releases it" in held["detail"]
         assert held["held"] == 0
-        released = (await client.post("/files", content=samples.payroll(created="0906"))).json()
+        released = (await client.post("/files?repeats=warn", content=samples.payroll(created="0906"))).json()
         assert [warning["code"] for warning in released["warnings"]] == ["repeated_batch"]
         assert problem(await client.post("/files?repeats=no", content=b"1"))["status"] == 400
 
@@ -101,7 +102,7 @@ def test_a_service_can_hold_what_comes_twice_until_a_person_releases_it(
             await client.post("/files", content=samples.payroll())
             again, key = samples.payroll(created="0906"), {"Idempotency-Key": "payday"}
             for _ in range(2):
-                held = problem(await client.post("/files", content=again, headers=key))
+                held = problem(await client.post("/files?repeats=warn", content=again, headers=key))
                 assert (held["type"], held["held"]) == ("urn:ropewalk:problem:file_held", 0)
             [waiting] = (await client.get("/held-files")).json()["items"]
             assert (waiting["number"], waiting["state"], waiting["file"]) == (0, "waiting", None)
@@ -111,5 +112,18 @@ def test_a_service_can_hold_what_comes_twice_until_a_person_releases_it(
             known = (await client.post("/files", content=again, headers=key)).json()
             assert (known["file"], known["repeated"]) == (1, True)
             assert problem(await client.post("/held-files/9/decision", json=decision))["status"] == 404
+
+    asyncio.run(main())
+
+
+def test_a_file_that_was_accepted_without_holding_is_retried_under_its_key() -> None:
+    async def main() -> None:
+        async with client_of(payments) as (client, _):
+            await open_everything(client)
+            send = partial(client.post, headers={"Idempotency-Key": "payday"})
+            first = await send("/files?repeats=warn", content=samples.payroll())
+            assert (await send("/files", content=samples.payroll())).json() == first.json()
+            other = await send("/files", content=samples.payroll(created="0906"))
+            assert problem(other)["type"].endswith(":key_reused")
 
     asyncio.run(main())

@@ -154,7 +154,7 @@ def test_a_file_of_two_banks_that_is_exported_again_is_taken_with_a_warning_or_h
     async def story(client: httpx.AsyncClient, _: Node) -> None:
         first = (await client.post("/files", content=of_two())).json()
         assert "warnings" not in first
-        again = (await client.post("/files", content=of_two(modifier="B"))).json()
+        again = (await client.post("/files?repeats=warn", content=of_two(modifier="B"))).json()
         assert [(warning["line"], warning["code"]) for warning in again["warnings"]] == [
             (2, "repeated_batch"),
             (5, "repeated_batch"),
@@ -220,14 +220,14 @@ def test_a_shard_that_is_away_stops_no_file_of_others_and_what_is_one_too_many_m
             with pytest.MonkeyPatch.context() as patched:
                 patched.setattr(node.replicas[node.service.partition_of(MEADOW)], "deliver", away)
                 files = [of_two(modifier=modifier) for modifier in "ABCDEFGHIJKLMNOPQRSTUVWXYZ"[:UPLOADS_MAX]]
-                waiting = [tasks.create_task(client.post("/files", content=file)) for file in files]
+                waiting = [tasks.create_task(client.post("/files?repeats=warn", content=file)) for file in files]
                 await until(lambda: len(home.processing.state.divided.asked) >= UPLOADS_MAX, every_s=0)
                 assert await submit(client, payroll(CAPSTAN, to=[(HARBOR, "2", 1)])) >= 0
-                refused = await client.post("/files", content=one_more, headers=headers)
+                refused = await client.post("/files?repeats=warn", content=one_more, headers=headers)
                 assert problem(refused)["type"].endswith(":undecided")
                 assert refused.status_code == 503
         assert {task.result().status_code for task in waiting} == {200}
-        assert (await client.post("/files", content=one_more, headers=headers)).status_code == 200
+        assert (await client.post("/files?repeats=warn", content=one_more, headers=headers)).status_code == 200
 
     ask(story)
 

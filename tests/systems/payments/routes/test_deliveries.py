@@ -55,7 +55,9 @@ def check_positions(files: list[bytes], window: Any) -> None:
 async def open_banks(client: httpx.AsyncClient, banks: Any = BANKS) -> None:
     for bank in banks:
         (
-            await client.post("/institutions", json={"routing": bank, "name": bank, "own_books": True})
+            await client.post(
+                "/institutions", json={"routing": bank, "name": bank, "own_books": True, "debit_cap_cents": None}
+            )
         ).raise_for_status()
 
 
@@ -163,7 +165,7 @@ def test_a_node_that_is_killed_in_mid_window_delivers_every_entry_once(tmp_path:
                 await open_banks(client)
                 for bank in BANKS:
                     for modifier in "ABCDEFGHIJKLMNOPQRSTUVWXYZ":
-                        await client.post("/files", content=mixed_file(bank, modifier=modifier))
+                        await client.post("/files?repeats=warn", content=mixed_file(bank, modifier=modifier))
                 number = (await client.post("/windows", json={"through_ns": 4 * 10**18})).json()["window"]
                 async with asyncio.timeout(60):
                     wait = Wait()

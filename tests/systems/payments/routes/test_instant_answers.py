@@ -10,6 +10,8 @@ from msgspec.structs import replace
 
 from ropewalk import open_engine, open_node
 from ropewalk.http.application import Edge
+from ropewalk.systems.payments.codec import Coding
+from ropewalk.systems.payments.instant import messages
 from ropewalk.systems.payments.iso20022 import samples
 from ropewalk.systems.payments.iso20022.model import NO_AGENT, Agent, Envelope, Original, Party, Reason
 from ropewalk.systems.payments.iso20022.money import Amount
@@ -231,10 +233,12 @@ def test_statuses_after_acwp_reach_the_debtors_bank_and_move_nothing(shards: int
     async def main() -> None:
         async with members(shards) as banks:
             await banks.send(PAY)
-            assert await banks.send(ACCEPT, status="ACWP") == "ACCC"
+            assert await banks.send(ACCEPT, status="ACWP") == "ACWP"
             report = (await banks.http.post("/instant/messages", content=samples.status_request())).content
-            for code in ("PDNG", "BLCK", "BLCK", "ACWP", "RJCT", "BLCK", "PDNG"):
-                assert await banks.send(ACCEPT, status=code, message_id=code) == "ACCC"
+            assert read(report).message.status == await banks.send(PAY) == "ACWP"
+            codes = ("PDNG", "BLCK", "BLCK", "ACWP", "RJCT", "BLCK", "PDNG")
+            reported = [await banks.send(ACCEPT, status=code, message_id=code) for code in codes]
+            assert reported == ["ACWP", "BLCK", "BLCK", "BLCK", "ACWP", "ACWP", "ACWP"]
             assert await banks.balances() == [-51_74, 51_74]
             for bank in (MEADOW, HARBOR):
                 view = (await banks.http.get(f"{PAYMENT}?bank={bank}")).json()
@@ -251,6 +255,49 @@ def test_statuses_after_acwp_reach_the_debtors_bank_and_move_nothing(shards: int
             rejected = await banks.http.post("/instant/messages", content=ACCEPT.replace(b"ACTC", b"RJCT"))
             assert "pacs.004" in rejected.headers["warning"]
             assert await banks.send(ACCEPT, status="ACCC", instructing=Agent(HARBOR)) == "403 may_not"
+            assert await banks.send(ACCEPT, status="ACCC") == "ACCC"
+
+    run_virtual(main())
+
+
+@on_shards
+@pytest.mark.parametrize("amount", [cents(20_00), UNSET])
+@pytest.mark.parametrize("name", ["return_id", "message_id"])
+def test_a_return_that_has_crossed_the_recall_counts_if_the_answer_names_it(shards: int, name: str, amount) -> None:
+    async def main() -> None:
+        async with members(shards) as banks:
+            for each in (PAY, ACCEPT):
+                await banks.send(each)
+            await banks.send(samples.partial_return(), **{name: "NAMED"})
+            await banks.send(RECALL)
+            assert await banks.send(GIVE_BACK, amount=amount, return_id="NAMED") == "ACCR"
+            assert await banks.balances() == [-31_74, 31_74]
+            await banks.send(RECALL, case_id="2")
+            assert await banks.send(GIVE_BACK, case_id="2", amount=amount, return_id="TO COME") == "ACCR"
+            assert (await banks.balances())[1] == (11_74 if amount else 0)
+
+    run_virtual(main())
+
+
+def test_a_change_of_one_policy_keeps_the_other() -> None:
+    async def main() -> None:
+        async with members() as banks:
+            path = f"/institutions/{MEADOW}/accounts/OMNIBUS/instant-policy"
+            (await banks.http.put(path, json={"recalls": "refuse", "who": "OLGA"})).raise_for_status()
+            assert [await banks.send(PAY), await banks.send(ACCEPT)] == ["PDNG", "ACCC"]
+            (await banks.http.put(path, json={"arrivals": "accept", "who": "OLGA"})).raise_for_status()
+            assert [await banks.send(PAY, uetr=uetr(2)), await banks.send(RECALL)] == ["ACCC", "RJCR CUST"]
+
+    run_virtual(main())
+
+
+def test_a_bank_with_its_own_books_is_not_opened_without_a_cap() -> None:
+    async def main() -> None:
+        async with members() as banks:
+            bank = {"routing": CAPSTAN, "name": "B", "own_books": True}
+            assert outcome(await banks.http.post("/institutions", json=bank)) == "422 debit_cap"
+            opened = await banks.http.post("/institutions", json=bank | {"debit_cap_cents": None})
+            assert opened.json()["repeated"] is False
 
     run_virtual(main())
 
@@ -258,7 +305,11 @@ def test_statuses_after_acwp_reach_the_debtors_bank_and_move_nothing(shards: int
 def test_a_repeated_answer_does_not_decide_another_banks_payment_with_that_uetr() -> None:
     async def main() -> None:
         async with members() as banks:
-            await told(banks.http, "/institutions", {"routing": CAPSTAN, "name": "B", "own_books": True})
+            await told(
+                banks.http,
+                "/institutions",
+                {"routing": CAPSTAN, "name": "B", "own_books": True, "debit_cap_cents": None},
+            )
             await banks.map(CAPSTAN)
             await banks.send(PAY)
             assert await banks.send(ACCEPT, status="RJCT") == "RJCT NARR"
@@ -328,3 +379,18 @@ def test_only_a_valid_answer_of_the_creditors_bank_decides(tmp_path, shards: int
             assert (await net.ok(HARBOR, "GET", PAYMENT))["history"][-1]["who"] == f"key:b{MEADOW}"
 
     asyncio.run(main())
+
+
+def test_a_leader_that_would_ignore_a_named_return_refuses_the_answer(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        async with members() as banks:
+            for each in (PAY, ACCEPT, RECALL):
+                await banks.send(each)
+            older = Coding(messages.INSTANT, messages.Take | messages.AgreeToRecall, name="a command")
+            monkeypatch.setattr(messages, "decode_command", older.decode)
+            answer = replace(read(GIVE_BACK).message, amount=cents(1), return_id="NAMED")
+            response = await banks.http.post("/instant/messages", content=write(Envelope(answer)))
+            assert "upgrade all nodes" in response.json()["detail"]
+            assert await banks.waiting() == [0, 1]
+
+    run_virtual(main())

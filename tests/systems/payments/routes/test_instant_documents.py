@@ -79,29 +79,26 @@ def test_a_message_without_a_uetr_is_fetched_with_its_assigned_one() -> None:
     run_virtual(main())
 
 
-def test_a_message_that_had_to_make_room_is_fetched_with_a_warning(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_message_that_is_not_retained_is_fetched_with_a_warning(monkeypatch: pytest.MonkeyPatch) -> None:
     async def main() -> None:
         async with members() as banks:
             await banks.http.post(MESSAGES, content=WHOLE)
-            assert "Tar Lane" in (await banks.http.get(f"{PAYMENT}/message")).text
-            for each in (ACCEPT, RECALL):
-                await banks.send(each)
             fetched = await banks.http.get(f"{PAYMENT}/message")
             assert read(fetched.content).message == read(WHOLE).message
             assert ("Tar Lane" in fetched.text, "no addresses" in fetched.headers["warning"]) == (False, True)
 
-    monkeypatch.setattr(documents, "DOCUMENTS_BYTES_MAX", 1)
+    monkeypatch.setattr(documents.Documents, "get", lambda *_: b"")
     run_virtual(main())
 
 
 def test_an_ignored_element_is_reported_to_the_sender_and_the_operator() -> None:
     async def main() -> None:
         async with members() as banks:
-            content = PAY.replace(b"<ChrgBr>", b"<SttlmTmReq><FrTm>23:00:00</FrTm></SttlmTmReq><ChrgBr>")
+            content = PAY.replace(b"<ChrgBr>", b"<InstrForNxtAgt/><ChrgBr>")
             response = await banks.http.post(MESSAGES, content=content)
             assert outcome(response) == "PDNG"
-            assert response.headers["warning"].startswith('299 - "CdtTrfTxInf/SttlmTmReq was ignored: ')
+            assert response.headers["warning"].startswith('299 - "CdtTrfTxInf/InstrForNxtAgt was ignored: ')
             [notice] = (await banks.http.get("/health")).json()["notices"]
-            assert (notice["kind"], "SttlmTmReq" in notice["problem"]) == ("ignored_elements", True)
+            assert (notice["kind"], "InstrForNxtAgt" in notice["problem"]) == ("ignored_elements", True)
 
     run_virtual(main())

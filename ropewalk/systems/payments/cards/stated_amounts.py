@@ -1,0 +1,33 @@
+"""The amount in field 4 of each message that was billed for another amount, stored in a zero-amount transfer.
+
+A reversal repeats field 4, but it may omit the fee, flip its sign, or be converted at a later day's rate.
+
+Pure:       no I/O, clock or randomness.
+Checked by: tests/systems/payments/cards/test_billing.py
+"""
+
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from ropewalk.systems.payments.cards import postings
+from ropewalk.systems.payments.cards.commands import Payment, Reverse
+from ropewalk.systems.payments.cards.postings import Entry, Made, Purpose, transfer_id
+from ropewalk.systems.payments.cards.state import State
+from ropewalk.systems.payments.rule_versions import CARD_TERMS_ARE_HONOURED
+
+
+def stated_rows(state: State, command: Payment, key: int, institution: int) -> list[Entry]:
+    """Return the row that stores an approved message's stated amount, if it has one."""
+    if command.stated_minor is UNSET or state.rules < CARD_TERMS_ARE_HONOURED:
+        return []
+    return [postings.index_entry(Purpose.STATED, key, institution, target=command.stated_minor)]
+
+
+def as_billed(state: State, command: Reverse, original: Made, key: int) -> Reverse:
+    """Return a reversal with the amount that its original was billed for, if both state the same in field 4."""
+    if command.amount_minor == original.asked or state.rules < CARD_TERMS_ARE_HONOURED:
+        return command
+    rows = postings.found(state.ledger, [transfer_id(Purpose.STATED, key)]).values()
+    original_minor = next((row.token for row in rows), original.asked)
+    stated_minor = command.amount_minor if command.stated_minor is UNSET else command.stated_minor
+    return replace(command, amount_minor=original.asked) if stated_minor == original_minor else command
