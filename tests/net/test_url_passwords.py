@@ -13,10 +13,12 @@ from ropewalk.errors import RopewalkError
 from ropewalk.events.webhooks import with_webhooks
 from ropewalk.http import FEEDS, GetFeeds, connect, serving
 from ropewalk.http.reverse_proxy import ForwardedRequest, forwarding
+from ropewalk.replication.sites.exchange import Exchange
 from tests import patient_httpx as httpx
 from tests.events.webhooks.receiver import CLOSED, answer, receiving
 from tests.runtime.test_handles import COUNTERS
 from tests.systems.clinical.sites import open_site
+from tests.systems.clinical.test_strong import caught_up
 from tests.waiting import until
 
 pytestmark = pytest.mark.anyio
@@ -112,6 +114,25 @@ async def test_a_site_keeps_a_peers_password_from_its_status():
 
             assert "s3cr" not in await until(status, every_s=0.05)
         assert peer.got[0].headers["authorization"] == LOGIN
+
+
+async def test_a_site_tells_other_sites_no_login(monkeypatch):
+    told = []
+    monkeypatch.setattr(Exchange, "learn", lambda _, urls, **__: told.extend(urls.values()))
+    async with (
+        open_site("south") as south,
+        open_site("north", peers=[with_login(south.url)]) as north,
+    ):
+        await caught_up(north)
+        async with open_site("east", peers=[north.url]):
+            await until(lambda: told)
+    assert {*told} == {south.url}
+
+
+def test_a_site_uses_no_login_that_an_earlier_release_tells_it():
+    exchange = Exchange("clinical", "east")
+    exchange.learn({"south": with_login("https://south.example/a")}, by="https://north.example")
+    assert exchange.to_dial.get_nowait() == "https://south.example/a"
 
 
 async def test_a_proxy_keeps_its_upstreams_password_from_errors():
