@@ -12,12 +12,14 @@ from typing import Final
 
 import msgspec
 
+from ropewalk.core import NO_ID, checksum
 from ropewalk.errors import NotAccepted
-from ropewalk.http import Problem, header, with_body
+from ropewalk.host import random_bytes
+from ropewalk.http import Problem, with_body
 from ropewalk.systems.clinical.feed import earlier_versions
 from ropewalk.systems.clinical.fhir.codec import Resource, read, read_roughly, write
 from ropewalk.systems.clinical.links import is_conditional, references_of, relinked
-from ropewalk.systems.clinical.messages import ABSENT, REFUSE_REFERENCES, REPLACE, Change
+from ropewalk.systems.clinical.messages import ABSENT, REPLACE, Change
 from ropewalk.systems.clinical.origins import (
     Origin,
     content_checksum,
@@ -44,6 +46,7 @@ from ropewalk.systems.clinical.versions import (
 LOOK_UP: Final = "ropewalk.look_up"
 """The key, in the scope of a request, of the handler that responds with the only match of a search."""
 
+_WRITE_URL: Final = "urn:ropewalk:write"
 _NOT_FOR_LOOK_UPS: Final = (b"content-", b"accept", b"idempotency-key")
 
 
@@ -51,6 +54,8 @@ async def change_for(
     caller: FhirRequest, resource: Resource, id_: str, *, seen: str = "", renamed: Mapping[str, str] | None = None
 ) -> Change | None:
     """Return the change that stores a valid resource, or None if it is an import's outdated version."""
+    if caller.rights is not None and id_ not in caller.generated and not caller.rights.sees(resource["resourceType"]):
+        resource = _made_unique(resource, caller.request_id)
     if not caller.imports:
         # As between sites, only a caller who names the version that it has read resolves a conflict.
         resolves = seen not in ("", ABSENT)
@@ -87,20 +92,27 @@ async def edit_of(
     )
 
 
+def _made_unique(resource: Resource, request_id: bytes) -> Resource:
+    """Return a resource that equals no stored version, so that its write confirms no guess. A retry gets the same."""
+    mark = random_bytes(len(NO_ID)) if request_id == NO_ID else checksum(request_id)
+    meta = resource.get("meta", {})
+    extensions = [each for each in meta.get("extension", ()) if each.get("url") != _WRITE_URL]
+    return resource | {"meta": meta | {"extension": [*extensions, {"url": _WRITE_URL, "valueString": mark.hex()}]}}
+
+
 async def _resolved_links(
     caller: FhirRequest, resource: Resource, id_: str, renamed: Mapping[str, str]
 ) -> Mapping[str, str]:
     """Add a resource's conditional references that have one match to `renamed`.
 
-    Raises Refused if it has a new one to a patient without one match: no search would find the record.
+    Raises Refused if it has a new one without one match: no search would follow that link.
     """
     content, key = write(resource), f"{resource['resourceType']}/{id_}"
     if b"?" not in content or key.startswith("Bundle/"):
         return renamed
     searches = [each for each in references_of(content) if is_conditional(each) and each not in renamed]
     targets = {each: await _only_match(caller, each) for each in searches}
-    required = "" if refuses_references(caller) else "Patient?"
-    unresolved = [each for each in searches if not targets[each] and each.startswith(required)]
+    unresolved = [each for each in searches if not targets[each]]
     if unresolved and await _may_read(caller, key):
         stored = {each for one in await caller.versions_of(key) for each in references_of(unpacked(one.content))}
         unresolved = [each for each in unresolved if each not in stored]
@@ -111,11 +123,6 @@ async def _resolved_links(
         )
         raise refused(HTTPStatus.UNPROCESSABLE_ENTITY, text)
     return {**renamed, **targets} if targets else renamed
-
-
-def refuses_references(caller: FhirRequest) -> bool:
-    """Return True if a request asks not to store any conditional reference as text."""
-    return REFUSE_REFERENCES in (header(caller.http, b"prefer") or "")
 
 
 async def _only_match(caller: FhirRequest, reference: str) -> str:
@@ -142,10 +149,10 @@ async def _imported(caller: FhirRequest, resource: Resource, seen: str) -> Chang
     origin = Origin(record, meta.get("versionId", ""), meta.get("lastUpdated", ""))
     present = () if seen == ABSENT else await caller.versions_of(key)
     history = (
-        [*present, *await earlier_versions(caller.service, key)] if present and not await caller.denied([key]) else []
+        [*present, *await earlier_versions(caller.service, key)] if present and await _may_read(caller, key) else []
     )
     stored = [(each, read_roughly(unpacked(each.content))) for each in history if each.content]
-    if key.startswith("Patient/") and origin.key != key and stored and await _may_read(caller, key):
+    if key.startswith("Patient/") and origin.key != key and stored:
         resource = _with_local_links(resource, stored[0][1])
     origins += [origin._replace(checksum=content_checksum(resource))] if origin != Origin(key) else []
     own = _own_version(origins, stored)

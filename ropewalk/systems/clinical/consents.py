@@ -58,7 +58,10 @@ _SOURCE_ROLES: Final = frozenset(("AUT", "CST", "INF", "datacollector", "datacon
 """Roles that select records by their author or custodian. They say nothing about the caller."""
 
 UNNAMED: Final = "unnamed:"
-"""The prefix of a verified caller that names no person. It may be anybody, so a denial of any actor applies."""
+"""The prefix of a caller that names no person. It may be anybody, so a denial of any actor applies."""
+
+UNNAMED_CALLER: Final = f"{UNNAMED}anonymous"
+"""The caller of a request that names nobody, at a site without access control."""
 
 _DATA_CONDITIONS: Final = ("securityLabel", "class", "code", "dataPeriod", "data")
 _CONDITIONS: Final = ("actor", "action", "purpose", *_DATA_CONDITIONS)
@@ -101,6 +104,9 @@ class _Rule(NamedTuple):
 
     def all_actors(self) -> frozenset[str]:
         return self.actors.union(*(each.all_actors() for each in self.exceptions))
+
+    def permitted_actors(self) -> frozenset[str]:
+        return frozenset(() if self.denies else self.actors).union(*(it.permitted_actors() for it in self.exceptions))
 
     def denied_actors(self, inherited: frozenset[str] = frozenset(("",))) -> frozenset[str]:
         actors = self.actors or inherited
@@ -178,6 +184,16 @@ def denied_actors(consent: ResourceVersion) -> frozenset[str]:
     return frozenset([each.actor for each in consent.denials]).union(rule.denied_actors() if rule else ())
 
 
+def named_actors(consent: ResourceVersion, time_ms: int) -> tuple[frozenset[str], frozenset[str]]:
+    """Return the actors whom a Consent denies anything by name, now or later, and those whom it then permits."""
+    if b'"actor"' not in unpacked(consent.content):
+        return frozenset(), frozenset()
+    policy, denied = _stored_policy(consent.content), denied_actors(consent) - {""}
+    if policy.rule is not None and not policy.period._replace(from_ms=None).includes(time_ms):
+        return frozenset(), frozenset()
+    return denied, policy.rule.permitted_actors() if denied and policy.rule else frozenset()
+
+
 def site_actor(site: str) -> str:
     """Return the reference that stands for a site in consents and in the audit trail."""
     return f"Organization/{site.replace('_', '.')}"
@@ -199,6 +215,13 @@ def denies_by_name(version: ResourceVersion, access: Access) -> bool:
 def problems_of(consent: _Json) -> list[Problem]:
     """Return the conditions of a valid Consent that can't be enforced. Its local references must be relative."""
     return [*_Parser(allows_urls=False).policy(consent).problems]
+
+
+def has_foreign_policy(consent: _Json) -> bool:
+    """Return True if an active consent about records names a policy, but neither an opt-in nor an opt-out."""
+    is_base = not _codes(consent.get("policyRule", {})).isdisjoint(_POLICY_DENIES)
+    has_policy = "policy" in consent or "policyRule" in consent
+    return has_policy and not is_base and _Parser(allows_urls=True).policy(consent).rule is not None
 
 
 def key_in(reference: str) -> str:

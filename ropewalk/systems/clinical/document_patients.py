@@ -1,7 +1,6 @@
 """The stored patient whom a document's Patient entry means.
 
-Promise:    an entry joins a patient with other traits only with a warning, and joins one who is another person by
-            `are_two_people` only if the sender names that patient.
+Promise:    an entry joins a patient with other traits only if the sender names that patient.
 Checked by: tests/systems/clinical/test_unpack_patients.py
 """
 
@@ -19,20 +18,14 @@ from ropewalk.systems.clinical.requests import FhirRequest
 from ropewalk.systems.clinical.resources import resource_in
 from ropewalk.systems.clinical.search_index import Finder
 from ropewalk.systems.clinical.stored_documents import stored_document, unpacked_keys
-from ropewalk.systems.clinical.traits import Traits, are_two_people
+from ropewalk.systems.clinical.traits import Traits
 
 _SHOWN: Final = 5
 _ADVICE: Final = "Check who it is. Then send `patient` or `newPatient`, or import with --patient ID or --new-patient."
 
 
 async def same_patient(
-    caller: FhirRequest,
-    finder: Finder,
-    document: DocumentBundle,
-    number: int,
-    holders: Sequence[str],
-    *,
-    is_strict: bool,
+    caller: FhirRequest, finder: Finder, document: DocumentBundle, number: int, holders: Sequence[str]
 ) -> str:
     """Return the patient among the `holders` of an entry's identifiers. Raises Refused if that is in doubt."""
     await caller.check_consents(holders)
@@ -41,9 +34,8 @@ async def same_patient(
     candidates = common[-1:] or dict.fromkeys(each.survivors[-1] for each in people.values())
     sent, where = Traits.of(document.resources[number]), f"Bundle.entry[{number}].resource"
     differences = {key: sent.differences(await _traits(caller, finder, key)) for key in candidates}
-    fitting = [key for key, each in differences.items() if not are_two_people(each, is_strict=is_strict)]
-    if len(fitting) == 1 and (len(differences) == 1 or not differences[fitting[0]]):
-        _warn(document, number, fitting[0], differences[fitting[0]])
+    fitting = [key for key, each in differences.items() if not each]
+    if len(fitting) == 1:
         return fitting[0]
     if fitting:
         text = f"Several patients have these identifiers: {', '.join(holders[:_SHOWN])}. Merge or correct them first."
@@ -64,7 +56,9 @@ async def named_patient(caller: FhirRequest, finder: Finder, document: DocumentB
     if not await caller.current_versions(survivor):
         raise refused(HTTPStatus.UNPROCESSABLE_ENTITY, f"There is no {key} at this site.", expression="patient")
     sent, stored = Traits.of(document.resources[number]), await _traits(caller, finder, survivor)
-    _warn(document, number, survivor, sent.differences(stored))
+    if differences := ", ".join(sent.differences(stored)):
+        text = f"Bundle.entry[{number}] was taken for {survivor}, but differs in {differences}."
+        document.doubts.append(f"{text} Check that they are one person.")
     return survivor
 
 
@@ -97,9 +91,3 @@ async def _own_traits(caller: FhirRequest, finder: Finder, key: str) -> Traits:
         if document and document.subject is not None:
             traits = traits.completed(Traits.of(document.resources[document.subject]))
     return traits
-
-
-def _warn(document: DocumentBundle, number: int, key: str, differences: Sequence[str]) -> None:
-    if differences:
-        text = f"Bundle.entry[{number}] was taken for {key}, but differs in {', '.join(differences)}."
-        document.doubts.append(f"{text} Check that they are one person.")

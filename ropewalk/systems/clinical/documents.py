@@ -67,7 +67,7 @@ class DocumentBundle:
     def __init__(self, bundle: Resource, id_: str) -> None:
         if bundle.get("type") != "document":
             raise _invalid("type", "Only a Bundle of the type document can be unpacked.")
-        self._bundle = bundle
+        self.bundle = bundle
         self._entries: list[Resource] = bundle.get("entry", [])
         resources = {number: each["resource"] for number, each in enumerate(self._entries) if "resource" in each}
         if resources.get(0, {}).get("resourceType") != "Composition":
@@ -102,11 +102,21 @@ class DocumentBundle:
 
     def original(self, patients: Sequence[str]) -> Resource:
         """Return the Bundle as it is stored: with its new id, and its local patients in `meta`."""
-        meta = self._bundle.get("meta", {})
+        meta = self.bundle.get("meta", {})
         references = [{"reference": each} for each in patients] or [{"display": "no patient"}]
         extensions = [each for each in meta.get("extension", ()) if each.get("url") != UNPACKED_FOR]
         extensions += [{"url": UNPACKED_FOR, "valueReference": each} for each in references]
-        return self._bundle | {"id": self._id, "meta": meta | {"extension": extensions}}
+        return self.bundle | {"id": self._id, "meta": meta | {"extension": extensions}}
+
+    @property
+    def url(self) -> str:
+        """The `fullUrl` of the Composition, or an empty string."""
+        return str(self._entries[0].get("fullUrl", ""))
+
+    @property
+    def base(self) -> str:
+        """The URL of the Composition's server, or an empty string."""
+        return self._base(0)
 
     @property
     def subject(self) -> int | None:

@@ -61,6 +61,14 @@ class Name(NamedTuple):
         )
 
 
+class MembershipChange(NamedTuple):
+    """The write of the directory entry `key`: the actors that somebody may have `left` by it, or `joined`."""
+
+    key: str
+    left: list[str]
+    joined: list[str]
+
+
 def patient_names(version: ResourceVersion) -> list[Name]:
     """Return the URLs and identifiers in a record that may name other patients than `version.patients`."""
     content = unpacked(version.content)
@@ -129,14 +137,43 @@ def affiliations(state: State, who: str, time_ms: int) -> frozenset[str]:
     """Return a caller's current roles, their practitioner and organizations, and those organizations' parents."""
     found, waiting = {who}, [who]
     while waiting:
-        new = sorted({*_acts_for(state, waiting.pop(), time_ms)} - found)
+        key = waiting.pop()
+        new = sorted({*_acts_for(state, key, state.get(key, ()), time_ms)} - found)
         found.update(new)
         waiting += new
     return frozenset(found - {who})
 
 
-def _acts_for(state: State, key: str, time_ms: int) -> Iterator[str]:
-    type_, resources = key.partition("/")[0], _resources(state.get(key, ()))
+def membership_change(state: State, key: str, content: bytes, time_ms: int) -> MembershipChange | None:
+    """Return the effect of writing a directory entry, or deleting it, or None if no affiliation changes."""
+    after = (ResourceVersion(0, "", 0, content),)
+    old, new = _ties(state.get(key, ())), _ties(after)
+    left = {key, *affiliations(state, key, time_ms)} if old - new else set()
+    targets = {*_acts_for(state, key, after, time_ms)} if new - old else set()
+    joined = targets.union(*(affiliations(state, each, time_ms) for each in targets))
+    # Roles may name an organization or a practitioner by a new identifier.
+    if new - old and (targets or old or key.startswith("Organization/")):
+        joined.add(key)
+    return MembershipChange(key, sorted(left), sorted(joined)) if left or joined else None
+
+
+def _ties(versions: Versions) -> set[tuple[object, ...]]:
+    """Return the facts of a directory entry on which affiliations depend."""
+    ties: set[tuple[object, ...]] = set()
+    for resource in _resources(versions):
+        type_ = resource["resourceType"]
+        for element, target in _ACTS_FOR.get(type_, ()):
+            ties.update((element, name) for name in _names_in(resource.get(element, {}), target))
+        if type_ == _ROLE:
+            period = resource.get("period", {})
+            ties.add((resource.get("active", True), period.get("start"), period.get("end")))
+        elif type_ != "Device":
+            ties.update(_indexed_names(resource))
+    return ties
+
+
+def _acts_for(state: State, key: str, versions: Versions, time_ms: int) -> Iterator[str]:
+    type_, resources = key.partition("/")[0], _resources(versions)
     for resource in resources:
         for element, target in _ACTS_FOR.get(type_, ()):
             for name in _names_in(resource.get(element, {}), target):

@@ -2,12 +2,13 @@
 
 Each gets a warning, and the request succeeds as it would without it. The sender finds the warning in the header
 `Warning`, and in the response's OperationOutcome if it has one. The operator gets a notice with the element's name.
+`unsupported` has the parts that are refused instead.
 
 Checked by: tests/systems/clinical/test_ignored.py
 """
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 from starlette.requests import Request as HttpRequest
@@ -15,6 +16,7 @@ from starlette.responses import Response
 
 from ropewalk.http import IgnoredElement, add_warning_headers, parse_warning_headers, report_ignored
 from ropewalk.runtime import ServiceHandle
+from ropewalk.systems.clinical.consents import has_foreign_policy
 from ropewalk.systems.clinical.fhir.codec import Resource, read_roughly
 from ropewalk.systems.clinical.fhir.outcomes import Problem
 
@@ -33,16 +35,8 @@ _INTEGRITY: Final = "/v3-ObservationValue"
 """The end of the system of the labels that describe a record, such as SUBSETTED, and restrict nobody."""
 
 _NOT_ENFORCED: Final = "Only rights and consents decide who may read the records."
-_BASE_POLICIES: Final = frozenset(("OPTIN", "OPTINR", "OPTOUT", "OPTOUTE"))
-_PAYLOAD_CONTENT: Final = "/StructureDefinition/backport-payload-content"
 _FORMATTING: Final = frozenset(("_format", "_pretty"))
-_WRITES: Final = frozenset(("create", "update", "delete", "transaction"))
-_UNREAD_HEADERS: Final = {
-    "If-Unmodified-Since": "The write did not depend on it. Use If-Match.",
-    "X-Provenance": "No Provenance was stored. Send it in a transaction with its target.",
-    "X-Cascade": "The records that refer to this one stay. Delete them one by one.",
-    "X-HTTP-Method-Override": "The request's own method counted.",
-}
+WRITES: Final = frozenset(("create", "update", "delete", "transaction"))
 _OTHER_VERSION: Final = re.compile(r'fhirversion="?(?!4\.0\b)[0-9]', re.IGNORECASE)
 
 
@@ -67,38 +61,18 @@ def ignored_in_document(bundle: Resource) -> list[Problem]:
     warnings = ignored_in({name: each for name, each in bundle.items() if name != "entry"})
     for number, entry in enumerate(entries):
         warnings += ignored_in(entry, f"Bundle.entry[{number}]")
-    composition = entries[0]["resource"]
-    if (status := composition.get("status")) in ("preliminary", "entered-in-error"):
-        warnings.append(_warning(f"{path}.status", f"The document is {status}, but its records count like others."))
-    if any(each.get("code") == "replaces" for each in composition.get("relatesTo", ())):
-        warnings.append(_warning(f"{path}.relatesTo", "The replaced document and its records are not withdrawn."))
+    if entries[0]["resource"].get("status") == "preliminary":
+        warnings.append(_warning(f"{path}.status", "The document is preliminary, but its records count like others."))
     return warnings
 
 
 def ignored_in_request(http: HttpRequest, does: str) -> list[Problem]:
     """Return the warnings about the headers and the query of a request for the FHIR interaction `does`."""
     headers, warnings = http.headers, list[Problem]()
-    if does in _WRITES:
-        warnings += ignored_conditions(
-            http.method, headers, is_create=does == "create" and "type" in http.path_params
-        )
-        warnings += [_warning(name, text) for name, text in _UNREAD_HEADERS.items() if name in headers]
     if any(_OTHER_VERSION.search(headers.get(name, "")) for name in ("content-type", "accept")):
         warnings.append(_warning("fhirVersion", "This server reads and writes only FHIR 4.0."))
     if http.scope["query_string"]:
-        warnings += ignored_parameters(_unread_parameters(http, does))
-    return warnings
-
-
-def ignored_conditions(method: str, headers: Mapping[str, str], *, is_create: bool) -> list[Problem]:
-    """Return the warnings about the conditions of a write, given by the names of their headers in lower case."""
-    warnings = []
-    if "if-none-exist" in headers and not is_create:
-        warnings.append(_warning("If-None-Exist", "It is a condition only of a create."))
-    if "if-match" in headers and method == "POST":
-        warnings.append(_warning("If-Match", "It is a condition only of an update, a patch or a delete."))
-    if headers.get("if-none-match", "*") != "*":
-        warnings.append(_warning("If-None-Match", "The write did not depend on it. Use *, or If-Match."))
+        warnings += ignored_parameters(unread_parameters(http, does))
     return warnings
 
 
@@ -158,38 +132,23 @@ def _restricts(label: Resource) -> bool:
 
 
 def _in_consent(consent: Resource) -> Iterator[Problem]:
-    codes = [each.get("code") for each in consent.get("policyRule", {}).get("coding", ())]
-    if _BASE_POLICIES.isdisjoint(codes):
-        for name in ("policy", "policyRule"):
-            if name in consent:
-                yield _warning(f"Consent.{name}", "Only the provisions are enforced. OPTOUT would deny all else.")
+    root = consent.get("provision", {})
+    if root.get("type") == "permit" and ("purpose" in root or "action" in root) and has_foreign_policy(consent):
+        name = "policy" if "policy" in consent else "policyRule"
+        yield _warning(f"Consent.{name}", "Other purposes and actions stay permitted. OPTOUT would deny them.")
     if any(each.get("verified") is False for each in consent.get("verification", ())):
         yield _warning("Consent.verification", "An active consent is enforced even if it is not verified.")
 
 
 def _in_subscription(subscription: Resource) -> Iterator[Problem]:
-    """Yield a warning for each extension, since HL7's backport guide and other servers shape notifications so."""
-    channel = subscription.get("channel", {})
-    extended = {
-        "": subscription,
-        ".criteria": subscription.get("_criteria", {}),
-        ".channel": channel,
-        ".channel.type": channel.get("_type", {}),
-        ".channel.payload": channel.get("_payload", {}),
-    }
-    for path, element in extended.items():
+    """Yield a warning for the extensions by which other servers time their notifications, such as heartbeats."""
+    for path, element in (("", subscription), (".channel", subscription.get("channel", {}))):
         for each in element.get("extension", ()):
-            url = each.get("url", "")
-            if not url.endswith(_PAYLOAD_CONTENT):
-                text = f"{url[:150]} doesn't change which notifications are sent, or how."
-            elif channel.get("payload") and each.get("valueCode") != "full-resource":
-                text = "The endpoint gets whole records. For notifications without content, leave out the payload."
-            else:
-                continue
+            text = f"{each.get('url', '')[:150]} doesn't change which notifications are sent, or how."
             yield _warning(f"Subscription{path}.extension", text)
 
 
-def _unread_parameters(http: HttpRequest, does: str) -> set[str]:
+def unread_parameters(http: HttpRequest, does: str) -> set[str]:
     """Return the parameters that an interaction drops. Searches, histories and operations check their own."""
     names = {*http.query_params}
     if does == "create" and "type" in http.path_params:
@@ -197,7 +156,7 @@ def _unread_parameters(http: HttpRequest, does: str) -> set[str]:
         return {each for each in names if each.startswith("_") or "if-none-exist" in http.headers}
     if does in ("read", "vread"):
         return names - {"_elements", "_summary"}
-    return names if does == "transaction" or (does in _WRITES and "id" in http.path_params) else set()
+    return names if does == "transaction" or (does in WRITES and "id" in http.path_params) else set()
 
 
 def _warning(expression: str, text: str) -> Problem:

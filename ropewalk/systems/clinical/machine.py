@@ -67,6 +67,12 @@ ASK_SUBJECTS: Final = b"\xc1subjects:"
 ASK_PEOPLE: Final = b"\xc1people:"
 """The prefixes of the queries for the `Subjects` of the keys that follow, and for the `Person` of each patient."""
 
+ASK_MEMBERSHIPS: Final = b"\xc1memberships:"
+"""The prefix of the query for a caller's affiliations, and for the `MembershipChange` of each intended write."""
+
+ASK_HAS_CONSENTS: Final = b"\xc1has-consents:"
+"""The query whether the site has ever stored a Consent that is not erased."""
+
 ASK_HOMES: Final = b"\xc1homes:"
 """The prefix of the query for the homes of the records at the keys that follow it."""
 
@@ -620,6 +626,15 @@ class ClinicalMachine(SiteMachine, ReportingMachine):
         if query.startswith(ASK_UNINDEXED):
             keys = msgspec.msgpack.decode(query.removeprefix(ASK_UNINDEXED), type=list[str])
             return encode_value([key for key in keys if _missing_entries(self.values, (key,), VERSION)])
+        if query.startswith(ASK_MEMBERSHIPS):
+            who, time_ms, writes = msgspec.msgpack.decode(
+                query.removeprefix(ASK_MEMBERSHIPS), type=tuple[str, int, dict[str, bytes]]
+            )
+            changes = [identities.membership_change(self.values, *each, time_ms) for each in writes.items()]
+            own = sorted(identities.affiliations(self.values, who, time_ms))
+            return encode_value((own, [each for each in changes if each is not None]))
+        if query == ASK_HAS_CONSENTS:
+            return encode_value(any(consent_index.keys_with(self.values, consent_index.CONSENT)))
         if query.startswith(ASK_HOMES):
             keys, values = msgspec.msgpack.decode(query.removeprefix(ASK_HOMES), type=list[str]), self.values
             return encode_value([homes.home_of(values, key) for key in keys])

@@ -10,17 +10,18 @@ Checked by: tests/systems/clinical/test_unpack_missing.py
 
 import asyncio
 import logging
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Final, NamedTuple
 
-from ropewalk.systems.clinical.concepts import codes_in, concept_of, label_of
+from ropewalk.systems.clinical.concepts import concept_of, label_of
 from ropewalk.systems.clinical.documents import DocumentBundle, identifiers_in, original_of, unpacked_origin
 from ropewalk.systems.clinical.fhir.codec import Resource, read
 from ropewalk.systems.clinical.limits import MISSING_MAX
 from ropewalk.systems.clinical.messages import Change
-from ropewalk.systems.clinical.origins import Origin, content_checksum, origins_of, with_origins
+from ropewalk.systems.clinical.origins import origins_of
 from ropewalk.systems.clinical.requests import FhirRequest
 from ropewalk.systems.clinical.resources import change_of, resource_in
+from ropewalk.systems.clinical.retirement import is_current, retired
 from ropewalk.systems.clinical.search_index import Finder
 from ropewalk.systems.clinical.stored_documents import stored_document, unpacked_keys
 from ropewalk.systems.clinical.summaries import LISTS, Relation, Summary
@@ -28,16 +29,7 @@ from ropewalk.systems.clinical.versions import is_conflict, version_id
 
 LOG = logging.getLogger("ropewalk")
 
-RETIRED: Final = {"system": "urn:ropewalk:retired", "code": "retired", "display": "Its source no longer lists this"}
-
 _COMPOSITION: Final = "Composition"
-_STATUS_SYSTEMS: Final = {
-    "AllergyIntolerance": "http://terminology.hl7.org/CodeSystem/allergyintolerance-clinical",
-    "Condition": "http://terminology.hl7.org/CodeSystem/condition-clinical",
-}
-_ENDED: Final = frozenset(
-    ("completed", "stopped", "cancelled", "not-taken", "entered-in-error", "inactive", "resolved", "refuted")
-)
 
 
 class Comparison(NamedTuple):
@@ -80,9 +72,15 @@ class _Lack(NamedTuple):
 
 
 class SummarySeries:
-    """The summaries of one patient, among them the `document` that is being unpacked."""
+    """The summaries of one patient, among them the `document` that is being unpacked.
 
-    def __init__(self, caller: FhirRequest, finder: Finder, document: DocumentBundle, patient: str) -> None:
+    None of the `withdrawn` ones counts as the latest.
+    """
+
+    def __init__(
+        self, caller: FhirRequest, finder: Finder, document: DocumentBundle, patient: str, withdrawn: Collection[str]
+    ) -> None:
+        self._withdrawn = withdrawn
         self._caller = caller
         self._finder = finder
         self._patient = patient
@@ -90,11 +88,17 @@ class SummarySeries:
         self._summaries: dict[str, Summary | None] = {document.key: self._own}
         """The summaries read so far, by the key of their original. None means that it was deleted."""
 
-    async def compare(self, changes: Mapping[str, Change], *, retires: bool) -> Comparison:
-        """Find the missing records, given the `changes` that the document makes. Retire them if it `retires`."""
+    async def compare(self, changes: Mapping[str, Change], *, retires: bool | None) -> Comparison:
+        """Find the missing records, given the `changes` that the document makes.
+
+        Retire them if it `retires`, by default if it is a full summary.
+        """
+        retires = self._own.is_full if retires is None else retires
         records = await self._records(changes)
         latest = await self._latest(records)
-        current = [each for each in records if each.resource["resourceType"] in LISTS and _is_current(each.resource)]
+        if latest.key in self._withdrawn:
+            return Comparison([], [], [])
+        current = [each for each in records if each.resource["resourceType"] in LISTS and is_current(each.resource)]
         lacks = [lack for each in current if (lack := await self._lack(each, latest))]
         lacks = [each for each in lacks if not each.is_repeated or (retires and not each.obstacle)]
         unreadable = await self._unreadable([each.record.key for each in lacks if each.record.key not in changes])
@@ -134,8 +138,10 @@ class SummarySeries:
     async def _latest(self, records: list[_Record]) -> Summary:
         """Return the newest summary that may be of the document's series."""
         compositions = [each.resource for each in records if each.resource["resourceType"] == _COMPOSITION]
-        newer = [it for each in compositions for it in origins_of(each)[-1:] if self._own.age.is_before(it.age)]
-        for origin in sorted(newer, key=lambda each: each.age.time_ms or 0, reverse=True):
+        origins = [it for each in compositions for it in origins_of(each)[-1:] if it.record not in self._withdrawn]
+        if self._own.key not in self._withdrawn:
+            origins = [each for each in origins if self._own.age.is_before(each.age)]
+        for origin in sorted(origins, key=lambda each: each.age.time_ms or 0, reverse=True):
             summary = await self._summary(origin.record)
             if summary and summary.relation(self._own) != Relation.OTHER:
                 return summary
@@ -193,22 +199,5 @@ class SummarySeries:
         return label_of(concept_of(resource)) or label_of(concept_of(drug)) or str(reference.get("display", ""))
 
     def _retirement(self, record: _Record, latest: Summary) -> Change:
-        resource, meta = dict(record.resource), record.resource["meta"]
-        resource["meta"] = meta | {"tag": [*meta.get("tag", ()), RETIRED]}
-        if system := _STATUS_SYSTEMS.get(resource["resourceType"]):
-            resource["clinicalStatus"] = {"coding": [{"system": system, "code": "inactive"}]}
-        else:
-            resource["status"] = "unknown"
-        # The narrative would still say that it is active.
-        resource.pop("text", None)
-        # It counts as unedited, so that a newer summary can list it again.
-        origin = Origin(latest.key, lastUpdated=latest.time, checksum=content_checksum(resource))
-        resource = with_origins(resource, [origin])
+        resource = retired(record.resource, latest.key, latest.time)
         return change_of(resource, resource["id"], seen=record.seen, base=self._caller.base, resolves=False)
-
-
-def _is_current(resource: Resource) -> bool:
-    if RETIRED in resource["meta"].get("tag", ()) and unpacked_origin(resource):
-        return False
-    statuses = [codes_in(resource.get(name, {})) for name in ("clinicalStatus", "verificationStatus")]
-    return _ENDED.isdisjoint({resource.get("status")}.union(*statuses))

@@ -49,14 +49,22 @@ from ropewalk.systems.clinical import messages
 from ropewalk.systems.clinical.attribution import Person, Subjects
 from ropewalk.systems.clinical.binaries import BINARY_KEY, sends_file, wants_file
 from ropewalk.systems.clinical.chunks import CHUNK_KEY, FILE_URL, ChunkedFile, file_in
-from ropewalk.systems.clinical.consents import EMERGENCY, Access, denied_actors, site_actor
+from ropewalk.systems.clinical.consents import EMERGENCY, UNNAMED_CALLER, Access, denied_actors, site_actor
+from ropewalk.systems.clinical.denial_guard import check_denials_hold
 from ropewalk.systems.clinical.events import is_record
 from ropewalk.systems.clinical.feed import PAGE_KEYS
 from ropewalk.systems.clinical.fhir.codec import Resource
 from ropewalk.systems.clinical.fhir.definitions import RESOURCES
 from ropewalk.systems.clinical.fhir.outcomes import Problem as Issue
-from ropewalk.systems.clinical.ignored import ignored_in_request, report_warnings
-from ropewalk.systems.clinical.machine import ASK_PEOPLE, ASK_SUBJECTS, asking_denied, asking_denying, asking_patients
+from ropewalk.systems.clinical.ignored import WRITES, ignored_in_request, report_warnings, unread_parameters
+from ropewalk.systems.clinical.machine import (
+    ASK_HAS_CONSENTS,
+    ASK_PEOPLE,
+    ASK_SUBJECTS,
+    asking_denied,
+    asking_denying,
+    asking_patients,
+)
 from ropewalk.systems.clinical.outcomes import (
     FHIR,
     Refused,
@@ -69,6 +77,7 @@ from ropewalk.systems.clinical.outcomes import (
 from ropewalk.systems.clinical.ownership import is_visible, record_key
 from ropewalk.systems.clinical.rights import ANY_TYPE, SCOPE_PREFIXES, Rights
 from ropewalk.systems.clinical.strong import HomeRouter
+from ropewalk.systems.clinical.unsupported import unsupported_in_write
 from ropewalk.systems.clinical.versions import ResourceVersion, Versions
 
 T = TypeVar("T")
@@ -251,6 +260,11 @@ class FhirRequest:
         if type_ is not None and does in _SCOPE_OF:
             rights.check(type_, _SCOPE_OF[does])
 
+    async def treat_unnamed_as_anybody(self) -> None:
+        """Apply every denial to a request that names nobody. A site without consents saves those checks."""
+        if not self.asked.who and decode_value(await self._look(ASK_HAS_CONSENTS), bool):
+            self.asked = msgspec.structs.replace(self.asked, who=UNNAMED_CALLER)
+
     def ask_for(self, query: str) -> None:
         """Set the query that the audit trail records for this request."""
         self.asked = msgspec.structs.replace(self.asked, query=query)
@@ -282,13 +296,11 @@ class FhirRequest:
     async def tell(self, command: messages.Command) -> tuple[Any, VectorClock]:
         """Submit a command, and return the machine's reply and token. Raises Refused if the machine refuses."""
         await self.reach_token()
-        if isinstance(command, messages.Write) and (
-            consents := [each.key for each in command.changes if _is_consent(each)]
-        ):
-            # Else a caller who is denied access could end the denial.
-            await self.check_consents(consents)
-            command = msgspec.structs.replace(command, asked=self.asked)
         if isinstance(command, messages.Write):
+            if consents := [each.key for each in command.changes if _is_consent(each)]:
+                await self._check_may_decide(consents)
+            may_operate = self.rights is None or self.rights.caller.may("operate")
+            await check_denials_hold(self.service, self.asked.who, command.changes, may_operate=may_operate)
             for change in command.changes:
                 if change.key.startswith(BINARY_KEY):
                     await self._check_file(change)
@@ -313,10 +325,21 @@ class FhirRequest:
             if answer.status == HTTPStatus.FORBIDDEN and self.asked.does == "search-type":
                 # The caller may not know the id of the patient whom the search has found.
                 detail = detail.replace(answer.key, "the patient", 1)
+            if answer.status == HTTPStatus.FORBIDDEN and self.asked.who == UNNAMED_CALLER:
+                detail += f" A request that names nobody may be anybody's. Name the caller in {messages.WHO}."
             error = refused(answer.status, detail, is_noted=True)
             error.token = token
             raise error
         return answer, token
+
+    async def _check_may_decide(self, consents: Sequence[str]) -> None:
+        """Raise Refused if the caller is denied the patient of a stored Consent, and so could end that denial."""
+        await self.check_consents(consents)
+        if self.asked.why == EMERGENCY and await denied_keys(
+            self.service, msgspec.structs.replace(self.asked, why=TREATMENT), consents
+        ):
+            text = "An emergency overrides a denial only while it lasts. Another caller must change the consent."
+            raise refused(HTTPStatus.FORBIDDEN, text)
 
     async def check_enforceable(self, change: messages.Change) -> None:
         """Raise Refused if a change is a Consent that denies a site, since every site gets every record."""
@@ -350,7 +373,9 @@ class FhirRequest:
     async def _submit(self, command: messages.Command, request_id: bytes) -> tuple[messages.Answer, VectorClock]:
         homes, strong = self.homes, None
         if homes is not None and (self.asks_strong or homes.policy.types) and isinstance(command, messages.Write):
-            strong = self._strong_keys(command)
+            strong = [each.key for each in command.changes if self.is_strong(each.key)]
+            if strong and self.matched and await homes.sites(self.service):
+                self._check_strong_conditions(command)
         is_restricted = self.rights is not None and (self.only_patient or self.also_why)
         if is_restricted and isinstance(command, messages.Write | messages.Look | messages.LookBack):
             command = messages.Restricted(command, self.only_patient, self.also_why)
@@ -369,10 +394,9 @@ class FhirRequest:
             raise
         return cast(messages.Answer, decode_value(reply, messages.Answer | None)), token
 
-    def _strong_keys(self, write: messages.Write) -> list[str]:
-        """Return the keys of a write's strong changes. Raises Refused if one rests only on a search of this site."""
-        strong = [each for each in write.changes if self.is_strong(each.key)]
-        for change in strong:
+    def _check_strong_conditions(self, write: messages.Write) -> None:
+        """Raise Refused if one of a write's strong changes rests only on a search of this site."""
+        for change in (each for each in write.changes if self.is_strong(each.key)):
             type_ = change.key.partition("/")[0]
             is_unguarded = type_ in self.matched and not change.seen
             if is_unguarded or self.matched.get(change.key, change.seen) != change.seen:
@@ -381,7 +405,6 @@ class FhirRequest:
                     "the match in If-Match, or PUT to an id with If-None-Match: *."
                 )
                 raise refused(HTTPStatus.PRECONDITION_REQUIRED, text)
-        return [each.key for each in strong]
 
     async def token(self) -> VectorClock:
         """Return a consistency token that covers every reply so far."""
@@ -504,6 +527,13 @@ class FhirRequest:
                     await self.note_refused(error)
 
 
+def _check_supported(http: HttpRequest, does: str) -> None:
+    """Raise Refused if a write asks for a condition or a further effect that it would not have."""
+    unread = unread_parameters(http, does) if http.scope["query_string"] else ()
+    if problems := unsupported_in_write(http.method, http.headers, unread, type_=http.path_params.get("type", "")):
+        raise Refused(HTTPStatus.BAD_REQUEST, problems)
+
+
 def _is_consent(change: messages.Change) -> bool:
     return change.key.startswith("Consent/")
 
@@ -556,6 +586,10 @@ def operation(
                 rights.check_emergency()
             if rights is not None and is_interaction:
                 caller.check_rights()
+            elif is_interaction:
+                await caller.treat_unnamed_as_anybody()
+            if does in WRITES:
+                _check_supported(http, does)
             if not changes and caller.asked.why == EMERGENCY and "/" in caller.key:
                 # An error may tell something of the record, and names no patient by itself.
                 await caller.check_consents([caller.key])

@@ -5,7 +5,7 @@ Each entry of the response has a status:
     201    there is no such record
     200    there is one. If the entry has a resource, it may replace the record
     304    it has or had the version that `ifMatch` and `ifModifiedSince` describe, so a copy of that came from here
-    409    the record is of another source, or a consent hides it: a comparison would confirm a guess
+    409    nothing shows that both are one record, or the caller may not read it, and so may confirm no guess
 
 Checked by: tests/systems/clinical/cli/test_import_sources.py
 """
@@ -21,18 +21,20 @@ from ropewalk.systems.clinical.bodies import body_in, parsed
 from ropewalk.systems.clinical.consents import EMERGENCY
 from ropewalk.systems.clinical.disclosure import audit_denial
 from ropewalk.systems.clinical.events import is_record
-from ropewalk.systems.clinical.feed import values_at
+from ropewalk.systems.clinical.feed import earlier_versions, values_at
 from ropewalk.systems.clinical.fhir.codec import Resource, read_roughly, write
 from ropewalk.systems.clinical.fhir.outcomes import Problem, outcome
 from ropewalk.systems.clinical.limits import BUNDLE_BYTES_MAX, PAGE_MAX
-from ropewalk.systems.clinical.origins import origins_of, with_origins
+from ropewalk.systems.clinical.origins import origins_of
 from ropewalk.systems.clinical.outcomes import fhir_response, refused
 from ropewalk.systems.clinical.requests import FhirRequest, note, operation
-from ropewalk.systems.clinical.resources import PATIENT, first_ms
+from ropewalk.systems.clinical.resources import first_ms
+from ropewalk.systems.clinical.same_record import contradicts, has_same_origin, is_equal, shows_one_record
 from ropewalk.systems.clinical.strong import creators_of
 from ropewalk.systems.clinical.versions import Versions, key_of_version, unpacked
 
 _DENIED: Final = "exists, and can't be compared because a consent denies this caller access"
+_UNREADABLE: Final = "exists, and can't be compared because this caller may not read it"
 
 
 class _Request(msgspec.Struct):
@@ -60,7 +62,8 @@ async def _check_import(caller: FhirRequest) -> Response:
     await caller.reach_token()
     creators = dict(zip(keys, await creators_of(caller.service, keys), strict=True))
     hidden = await caller.hidden(keys) if caller.only_patient else set()
-    site = "" if caller.homes is None or caller.http.query_params.get("anySite") == "true" else caller.homes.site
+    is_named = caller.http.query_params.get("anySite") == "true"
+    site = "" if caller.homes is None or is_named else caller.homes.site
     denied = await caller.denied(keys)
     responses, compared = list[Resource](), list[str]()
     async for page in values_at(caller.service, keys):
@@ -73,7 +76,11 @@ async def _check_import(caller: FhirRequest) -> Response:
             elif exists and resource is not None:
                 compared.append(key)
                 other_site = creators[key] if site not in ("", creators[key]) else ""
-                if reason := _DENIED if key in denied else _other_source(key, versions, resource, other_site):
+                if key in denied or not (caller.rights is None or caller.rights.sees(key)):
+                    reason = _DENIED if key in denied else _UNREADABLE
+                else:
+                    reason = await _other_source(caller, key, versions, resource, other_site, is_named=is_named)
+                if reason:
                     response = {
                         "status": "409 Conflict",
                         "outcome": outcome([Problem("", "conflict", f"{key} {reason}.")]),
@@ -105,46 +112,35 @@ def _entries_in(body: bytes) -> list[_Candidate]:
     return entries
 
 
-def _other_source(key: str, versions: Versions, resource: Resource, other_site: str) -> str:
-    """Return why a stored record is of another source than `resource`, which may be invalid, or else ""."""
-    new = _without_version(read_roughly(write(resource)))
-    contents = [read_roughly(unpacked(each.content)) for each in versions if each.content]
-    stored = [*map(_without_version, contents)]
-    urls = {each.record for each in origins_of(resource)[-1:] if "://" in each.record and each.key != key}
-    if new in stored or any(each.record in urls for old in contents for each in origins_of(old)[-1:]):
+async def _other_source(
+    caller: FhirRequest, key: str, versions: Versions, resource: Resource, other_site: str, *, is_named: bool
+) -> str:
+    """Return why a stored record may be of another source than `resource`, which may be invalid, or else "".
+
+    `is_named` means that the key has the name of its source.
+    """
+    new, stored = read_roughly(write(resource)), _resources(versions)
+    is_renamed = any(each.key != key for each in origins_of(new)[-1:])
+    if any(is_equal(new, old) or (is_renamed and has_same_origin(new, old)) for old in stored):
         return ""
     if other_site:
         return f"was created at the site {other_site}"
-    for old in stored:
-        marks = zip(_marks(old), _marks(new), strict=True)
-        is_other_person = all(
-            old.get(each) and new.get(each) and old[each] != new[each] for each in ("name", "birthDate")
-        )
-        if is_other_person or any(before and after and before.isdisjoint(after) for before, after in marks):
-            return "is stored with other identifiers, about another person, or with another meta.source"
-    return ""
+    if any(contradicts(new, old) for old in stored):
+        return "is stored with other identifiers, about another person, or with another meta.source"
+    # A patch or a deletion has no id, and says itself which record it means.
+    if is_named or "id" not in new or not stored or any(shows_one_record(new, old) for old in stored):
+        return ""
+    meta = new["meta"] if isinstance(new.get("meta"), dict) else {}
+    exported = _Request(key, str(meta.get("versionId", "")), str(meta.get("lastUpdated", "")))
+    if await _has_version(caller, exported, versions):
+        return ""
+    if any(shows_one_record(new, old) for old in _resources(await earlier_versions(caller.service, key))):
+        return ""
+    return "is stored with other content, and nothing but the id shows that both are one record"
 
 
-def _without_version(resource: Resource) -> Resource:
-    resource = with_origins(resource, ())
-    meta = resource["meta"] if isinstance(resource.get("meta"), dict) else {}
-    return resource | {
-        "meta": {name: each for name, each in meta.items() if name not in ("versionId", "lastUpdated")}
-    }
-
-
-def _marks(resource: Resource) -> tuple[set[str], ...]:
-    """Return a resource's identifiers, patients and source. Versions of one record overlap in each."""
-    given = resource.get("identifier")
-    identifiers = [each for each in (given if isinstance(given, list) else [given]) if isinstance(each, dict)]
-    patients = PATIENT.findall(write([resource.get(each) for each in ("subject", "patient", "beneficiary")]))
-    # HAPI FHIR appends the id of each request as a fragment.
-    source = str(resource["meta"].get("source", "")).partition("#")[0]
-    return (
-        {f"{each.get('system')}|{each.get('value')}" for each in identifiers},
-        {each.decode() for each in patients},
-        {source} - {""},
-    )
+def _resources(versions: Versions) -> list[Resource]:
+    return [read_roughly(unpacked(each.content)) for each in versions if each.content]
 
 
 CHECK_IMPORT: Final = operation(
@@ -153,5 +149,5 @@ CHECK_IMPORT: Final = operation(
     "Find the entries of a bundle that would replace records of another source",
     "operation",
     _check_import,
-    more=(Parameter("anySite", "Ignore which site created a record.", bool),),
+    more=(Parameter("anySite", "The ids have their source's name, so ignore which site created a record.", bool),),
 )

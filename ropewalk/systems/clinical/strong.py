@@ -49,18 +49,21 @@ class StrongPolicy(msgspec.Struct, frozen=True):
 
     @classmethod
     def parse(cls, strong: Iterable[str], retired: Collection[str]) -> "StrongPolicy":
-        """Parse rules of the form TYPE or TYPE=SITE. Raises Rejected if one is invalid."""
+        """Parse rules of the form TYPE or TYPE=SITE. Raises Rejected if one is invalid.
+
+        Slots are always strong, since two sites could otherwise book one.
+        """
         types: dict[str, str] = {}
         for type_, has_home, home in (each.partition("=") for each in strong):
             if type_ not in RESOURCES:
-                raise Rejected(f"FHIR R4 has no resource type {type_!r}. Use one such as Slot, or Slot=SITE.")
+                raise Rejected(f"FHIR R4 has no resource type {type_!r}. Use one such as Task, or Task=SITE.")
             if has_home:
                 check_site_name(home)
             if types.setdefault(type_, home) != home or home in retired:
                 raise Rejected(f"{type_} needs one home, at a site that is not retired.")
         for site in retired:
             check_site_name(site)
-        return cls(types, frozenset(retired))
+        return cls({"Slot": ""} | types, frozenset(retired))
 
 
 class _Forwarded(msgspec.Struct, frozen=True):

@@ -24,6 +24,11 @@ LISTS: Final = {
 }
 """The types that a summary lists, with the LOINC code of their section and the IPS code for "no information"."""
 
+IN_ERROR: Final = "entered-in-error"
+
+_FULL_SUMMARIES: Final = frozenset(("60591-5", "34133-9"))
+"""The LOINC codes of the documents that list everything: a patient summary (IPS), and a care summary (CCD)."""
+
 _NO_INFORMATION: Final = "1287211007"
 """SNOMED CT's code for "no information available", which later versions of the IPS use in any list."""
 
@@ -61,6 +66,7 @@ class Summary:
         self.age = Origin("", lastUpdated=document.time).age
         self.status: str = composition.get("status", "")
         self._type: Resource = composition.get("type", {})
+        self.is_full = not _FULL_SUMMARIES.isdisjoint(codes_in(self._type))
         authors = [each for author in composition.get("author", ()) for each in _parties(document, 0, author)]
         self._custodians = [party for _, party in _parties(document, 0, composition.get("custodian", {}))]
         self._organizations = [party for type_, party in authors if type_ == _ORGANIZATION]
@@ -76,7 +82,7 @@ class Summary:
 
     def relation(self, other: "Summary") -> Relation:
         """Return whether the other document is of this one's series."""
-        if not is_same_concept(self._type, other._type) or "entered-in-error" in (self.status, other.status):
+        if not is_same_concept(self._type, other._type):
             return Relation.OTHER
         pairs = [(self._custodians, other._custodians), (self._organizations, other._organizations)]
         compared = [(own, others) for own, others in pairs if own and others]

@@ -6,8 +6,8 @@ Checked by: tests/systems/clinical/test_unpack_patients.py
 """
 
 import re
-from collections.abc import Collection, Mapping, Sequence
-from itertools import product
+from collections.abc import Mapping, Sequence
+from itertools import pairwise, product
 from typing import Final, NamedTuple
 
 from ropewalk.systems.clinical.fhir.codec import Resource
@@ -15,14 +15,19 @@ from ropewalk.systems.clinical.fhir.index_entries import normal
 
 PEOPLE: Final = frozenset(("Patient", "Practitioner", "RelatedPerson"))
 
-_BIRTH_DATE: Final = "birthDate"
 _WORD: Final = re.compile(r"[^\s,.\u2010-\u2015-]+")
+_UNSPACED: Final = re.compile("[\u0e00-\u11ff\u1780-\u17ff\u3040-\u9fff\uf900-\ufaff\U00020000-\U0003ffff]")
+"""The scripts that write a name without spaces, such as Thai, Chinese, Japanese and decomposed Hangul."""
+
+_TITLES: Final = frozenset((
+    "mr", "mrs", "ms", "miss", "mx", "dr", "prof", "herr", "frau", "mme", "mlle", "sr", "sra", "dhr", "mevr",
+))  # fmt: skip
 _NAMES_MAX: Final = 16
 """The most names of one resource that count. All pairs of them are compared."""
 
 
 class _Name(NamedTuple):
-    """The normalized words of a name: those that are `given`, or else those of its whole `text`."""
+    """The normalized words of a name: those that are `given`, or else those of its `text` that may be."""
 
     given: tuple[str, ...]
     text: tuple[str, ...]
@@ -36,9 +41,12 @@ class _Name(NamedTuple):
             )
             return is_shortened or "".join(self.given) == "".join(other.given)
         if self.given or other.given:
-            # Some scripts have no spaces.
-            return (self.given or other.given)[0] in "".join(self.text or other.text)
-        return {*self.text} <= {*other.text} or {*other.text} <= {*self.text}
+            given, text = self.given or other.given, self.text or other.text
+            if _UNSPACED.search(given[0]):
+                return given[0] in "".join(text)
+            return given[0] in (*text, *map("".join, pairwise(text))) or "".join(given) in text
+        own, others = {*self.text}, {*other.text}
+        return own <= others or others <= own or "".join(self.text) == "".join(other.text)
 
 
 class Traits(NamedTuple):
@@ -96,7 +104,7 @@ class Traits(NamedTuple):
         names = [*product(self.names, other.names)]
         values = [(own, other.identifiers.get(system, own)) for system, own in self.identifiers.items()]
         differs = {
-            _BIRTH_DATE: not longer.startswith(shorter),
+            "birthDate": not longer.startswith(shorter),
             "name.given": names and not any(a.fits(b) for a, b in names),
             "gender": self.sex and other.sex and self.sex != other.sex,
             "multipleBirthInteger": self.birth_order and other.birth_order and self.birth_order != other.birth_order,
@@ -105,16 +113,19 @@ class Traits(NamedTuple):
         return [name for name, holds in differs.items() if holds]
 
 
-def are_two_people(differences: Collection[str], *, is_strict: bool = False) -> bool:
-    """Return True for another birth date or two other differences, and if `is_strict` for any."""
-    return _BIRTH_DATE in differences or len(differences) >= (1 if is_strict else 2)
-
-
 def _names(elements: Sequence[Resource]) -> frozenset[_Name]:
     given = {_Name(_words(" ".join(filter(None, each.get("given", ())))), ()) for each in elements}
-    texts = {_Name((), _words(each.get("text", ""))) for each in elements if "family" not in each}
     unknown = {_Name((), ())}
-    return frozenset(given - unknown or texts - unknown)
+    return frozenset(given - unknown or {*map(_name_in_text, elements)} - unknown)
+
+
+def _name_in_text(name: Resource) -> _Name:
+    """Return the `text` of a name without its titles and its family name."""
+    text, family = name.get("text", ""), name.get("family", "")
+    if family and _UNSPACED.search(normal(family)):
+        return _Name(_words(text.replace(family, " ", 1)), ())
+    others = _TITLES.union(_words(" ".join(filter(None, (family, *name.get("prefix", ()), *name.get("suffix", ()))))))
+    return _Name((), tuple([each for each in _words(text) if each not in others]))
 
 
 def _words(text: str) -> tuple[str, ...]:

@@ -29,14 +29,13 @@ from ropewalk.http import FORWARDING_HEADERS, deadline_s_of, hold_bytes, with_bo
 from ropewalk.runtime import Operation, ServiceHandle
 from ropewalk.systems.clinical.binaries import BINARY
 from ropewalk.systems.clinical.bodies import body_in, check_whole, parsed, raise_if_wrong, value_in
-from ropewalk.systems.clinical.changes import change_for, refuses_references
+from ropewalk.systems.clinical.changes import change_for
 from ropewalk.systems.clinical.conditional import seen_if_new
 from ropewalk.systems.clinical.fhir.codec import Resource, write
 from ropewalk.systems.clinical.fhir.definitions import RESOURCES
 from ropewalk.systems.clinical.fhir.outcomes import Problem, outcome
 from ropewalk.systems.clinical.fhir.validation import check, without_resources
 from ropewalk.systems.clinical.ignored import (
-    ignored_conditions,
     ignored_in,
     ignored_in_json,
     ignored_parameters,
@@ -46,7 +45,7 @@ from ropewalk.systems.clinical.ignored import (
 from ropewalk.systems.clinical.large_files import stored_apart
 from ropewalk.systems.clinical.limits import BUNDLE_BYTES_MAX
 from ropewalk.systems.clinical.links import BundleLinks, references_of, urls_of
-from ropewalk.systems.clinical.messages import ABSENT, OUTDATED, REFUSE_REFERENCES, Change, Write, Written
+from ropewalk.systems.clinical.messages import ABSENT, OUTDATED, Change, Write, Written
 from ropewalk.systems.clinical.outcomes import Refused, fhir_response, outcome_response, refused
 from ropewalk.systems.clinical.patches import TRIES_MAX, check_repeatable, patch_of
 from ropewalk.systems.clinical.requests import IN_BUNDLE, FhirRequest, note, operation
@@ -54,6 +53,7 @@ from ropewalk.systems.clinical.resources import json_of
 from ropewalk.systems.clinical.routes import etag_in, preference, with_content
 from ropewalk.systems.clinical.search_index import Finder
 from ropewalk.systems.clinical.transaction_targets import Resolver, Target
+from ropewalk.systems.clinical.unsupported import unsupported_in_write
 from ropewalk.systems.clinical.versions import instant, packed, version_id
 
 _AT_ONCE: Final = 64
@@ -150,15 +150,23 @@ def _ignored_around(entry: Resource, number: int) -> list[Problem]:
     return ignored_in(around, f"Bundle.entry[{number}]")
 
 
-def _ignored_in_write(request: Resource) -> list[Problem]:
-    """Return the warnings about the `request` of an entry that a transaction writes."""
-    method, (path, _, query) = request["method"], request["url"].partition("?")
+def _check_supported(request: Resource, number: int) -> None:
+    """Raise Refused if the `request` of an entry that a transaction writes has a condition without effect."""
     headers = {header.decode(): request[name] for name, header in _CONDITIONS if name in request}
-    warnings = ignored_conditions(method, headers, is_create=method == "POST")
-    is_conditional = method != "POST" and path.rstrip("/").rpartition("/")[2] in RESOURCES
-    if query and not is_conditional:
-        warnings += ignored_parameters(dict(parse_qsl(query, keep_blank_values=True)))
-    return warnings
+    if not headers and "?" not in request["url"]:
+        return
+    path = request["url"].partition("?")[0].split("/")
+    type_ = next((each for each in path[-2:] if each in RESOURCES), "")
+    if problems := unsupported_in_write(request["method"], headers, _unread_parameters(request), type_=type_):
+        issues = [each._replace(expression=f"Bundle.entry[{number}].request") for each in problems]
+        raise Refused(HTTPStatus.BAD_REQUEST, issues)
+
+
+def _unread_parameters(request: Resource) -> list[str]:
+    path, _, query = request["url"].partition("?")
+    if not query or (request["method"] != "POST" and path.rstrip("/").rpartition("/")[2] in RESOURCES):
+        return []
+    return [name for name, _ in parse_qsl(query, keep_blank_values=True)]
 
 
 def _warn(caller: FhirRequest, answer: Resource, warnings: list[Problem]) -> None:
@@ -202,6 +210,7 @@ async def _transact(
     """Make all changes atomically, then run the reads. `may_depend` means that entries may be conditional."""
     changing, asking = _divided(entries)
     for number in changing:
+        _check_supported(entries[number]["request"], number)
         if entries[number]["request"]["method"] == "PATCH":
             check_repeatable(caller, entries[number]["request"].get("ifMatch", ""))
     # The other half is for the changes themselves.
@@ -231,7 +240,7 @@ async def _transact(
     for number in changing:
         status = "200 OK" if targets[number].key else "204 No Content"
         answers.setdefault(number, {"response": {"status": status, **_location(caller, targets[number].key)}})
-        _warn(caller, answers[number], _ignored_in_write(entries[number]["request"]))
+        _warn(caller, answers[number], ignored_parameters(_unread_parameters(entries[number]["request"])))
     for number, answer in zip(asking, await _each(caller, [entries[each] for each in asking], dispatch), strict=True):
         answers[number] = answer
     return [answers[number] for number in range(len(entries))]
@@ -385,7 +394,6 @@ def _as_http(caller: FhirRequest, entry: Resource) -> HttpRequest:
     request, scope = entry["request"], caller.http.scope
     headers = [each for each in scope["headers"] if each[0] in _OWN_HEADERS or each[0] in FORWARDING_HEADERS]
     headers += [(header, request[name].encode()) for name, header in _CONDITIONS if name in request]
-    headers += [(b"prefer", REFUSE_REFERENCES.encode())] if refuses_references(caller) else []
     resource = entry.get("resource", {})
     body = write(resource) if resource else b""
     if request["method"] == "PATCH" and type(resource) is dict and resource.get("resourceType") == BINARY:

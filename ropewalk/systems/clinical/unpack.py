@@ -4,7 +4,7 @@ An entry is a known record if the two have an equal identifier, and are about th
 results must also be of the same test.
 
 Promise:    unpacking a document again changes nothing, unless it is to retire records. A record is replaced only if
-            it is an unedited one of an older document.
+            it is an unedited one of an older or a withdrawn document.
 Checked by: tests/systems/clinical/test_unpack.py
 """
 
@@ -12,7 +12,7 @@ import asyncio
 import logging
 import re
 from base64 import b64encode
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from functools import partial
 from http import HTTPStatus
 from typing import Final
@@ -48,24 +48,30 @@ from ropewalk.systems.clinical.routes import ID, new_id
 from ropewalk.systems.clinical.search import patients_of
 from ropewalk.systems.clinical.search_index import Finder
 from ropewalk.systems.clinical.search_routes import searched
-from ropewalk.systems.clinical.summaries import LISTS
-from ropewalk.systems.clinical.traits import PEOPLE, Traits, are_two_people
+from ropewalk.systems.clinical.summaries import IN_ERROR, LISTS
+from ropewalk.systems.clinical.traits import PEOPLE, Traits
 from ropewalk.systems.clinical.transactions import fitting
+from ropewalk.systems.clinical.unsupported import modifiers_in
 from ropewalk.systems.clinical.validate import arguments_in
 from ropewalk.systems.clinical.versions import Versions, instant, is_conflict, version_id
+from ropewalk.systems.clinical.withdrawals import undo, withdrawn_documents
 
 LOG = logging.getLogger("ropewalk")
 
 _PARAMETERS: Final = (
     Parameter("patient", "The id of the stored patient whom the document is about, whatever its identifiers."),
     Parameter("newPatient", "Register the document's patient, even if a stored one shares an identifier.", bool),
-    Parameter("strictMatch", "Refuse a patient who differs from the stored one in a single trait.", bool),
-    Parameter("retireMissing", "Retire the drugs, allergies and problems that the source no longer lists.", bool),
+    Parameter(
+        "retireMissing",
+        "Retire the drugs, allergies and problems that the source no longer lists. A full summary does by default.",
+        bool,
+    ),
 )
 _PATIENT: Final = "Patient"
 _RESULTS: Final = ("Observation", "DiagnosticReport")
 _TIMES: Final = ("effectiveDateTime", "effectiveInstant", "effectivePeriod")
 _SEPARATOR: Final = re.compile(r"([,|$\\])")
+_ISSUES_MAX: Final = 20
 _MS: Final = 1_000_000
 
 
@@ -74,8 +80,7 @@ class _Options(msgspec.Struct, forbid_unknown_fields=True, rename="camel"):
 
     patient: str | None = None
     new_patient: bool = False
-    strict_match: bool = False
-    retire_missing: bool = False
+    retire_missing: bool | None = None
 
 
 def unpack_operation(finder: Finder) -> Operation:
@@ -101,19 +106,34 @@ async def _unpack(finder: Finder, caller: FhirRequest) -> Response:
         await caller.catch_up()
     async with finder.deciding:
         original = await caller.current_versions(document.key)
+        changes: dict[str, Change] = {}
         if original:
-            patients, changes, found = [*original[0].patients], dict[str, Change](), [document.key]
+            patients, found = [*original[0].patients], [document.key]
             await _check_repeat(caller, document, patients, options)
             subject = await _stored_subject(caller, document, patients)
         else:
             known = await _known_records(caller, finder, document, options)
-            changes, patients = await _changes(caller, document, known)
             found, number = [*known.values()], document.subject
             subject = "" if number is None else known.get(number) or document.new_key(number)
+            _check_withdrawal(document, known)
+        withdrawn = await withdrawn_documents(caller, finder, document, subject) if subject else {}
+        if document.key in withdrawn:
+            state = IN_ERROR if withdrawn[document.key].is_error else "replaced"
+            document.warnings.add(f"This document is {state}, so none of its entries is a current record.")
+            patients = patients if original else [key for key in found if key.startswith(f"{_PATIENT}/")]
+        elif not original:
+            _check_modifiers(document)
+            changes, patients = await _changes(caller, document, known, withdrawn)
         comparison = Comparison([], [], [])
         if subject:
-            series = SummarySeries(caller, finder, document, subject)
+            undoing = await undo(caller, finder, document, subject, withdrawn, changes)
+            undone = {each.key: each for each in (*undoing.retired, *undoing.restored)}
+            found += [*undone, *undoing.edited]
+            changes |= undone
+            series = SummarySeries(caller, finder, document, subject, withdrawn)
             comparison = await series.compare(changes, retires=options.retire_missing)
+            comparison.retired.extend(undoing.retired)
+            comparison.missing.extend(each for each in undoing.edited if each not in comparison.missing)
         changes |= {each.key: each for each in comparison.retired}
         sources = [document.key, _file_key(document)] if is_repaired else [document.key]
         writes = [*changes.values()]
@@ -170,6 +190,26 @@ def _document(caller: FhirRequest, sent: Resource) -> tuple[DocumentBundle, bool
     return document, bool(repairs)
 
 
+def _check_withdrawal(document: DocumentBundle, known: Collection[int]) -> None:
+    """Raise Refused if a document that was entered in error is about no stored patient."""
+    if document.resources[0].get("status") == IN_ERROR and document.subject not in known:
+        text = (
+            f"This document is {IN_ERROR}, and its subject is no stored patient, so it has nothing to withdraw. If "
+            "an earlier version is unpacked, name its patient with `patient`, or import with --patient ID."
+        )
+        raise refused(HTTPStatus.UNPROCESSABLE_ENTITY, text, expression="Bundle.entry[0].resource.status")
+
+
+def _check_modifiers(document: DocumentBundle) -> None:
+    """Raise Refused if an extension may change the meaning of an entry that would become a record."""
+    entries = document.bundle["entry"]
+    problems = [each for at in document.resources for each in modifiers_in(entries[at], f"Bundle.entry[{at}]")]
+    if problems:
+        advice = "Have its source state this in FHIR's own elements, or store the document without unpacking."
+        issues = [each._replace(text=f"{each.text} {advice}") for each in problems[:_ISSUES_MAX]]
+        raise Refused(HTTPStatus.UNPROCESSABLE_ENTITY, issues)
+
+
 async def _check_repeat(
     caller: FhirRequest, document: DocumentBundle, patients: Sequence[str], options: _Options
 ) -> None:
@@ -215,8 +255,7 @@ async def _known_records(
             continue
         elif holders := await _holders(caller, finder, resource["resourceType"], document.identifiers(number)):
             if resource["resourceType"] == _PATIENT:
-                is_strict = options.strict_match
-                known[number] = await same_patient(caller, finder, document, number, [*holders], is_strict=is_strict)
+                known[number] = await same_patient(caller, finder, document, number, [*holders])
             elif key := await _same_record(caller, document, number, holders, known):
                 known[number] = key
     await caller.check_consents([*known.values()])
@@ -250,7 +289,7 @@ async def _same_record(
 def _may_be(entry: Resource, stored: Resource) -> bool:
     """Return False for the results of two tests, which may share an order's number, and for two people."""
     if entry["resourceType"] in PEOPLE:
-        return not are_two_people(Traits.of(entry).differences(Traits.of(stored)))
+        return not Traits.of(entry).differences(Traits.of(stored))
     return entry["resourceType"] not in _RESULTS or is_same_concept(concept_of(entry), concept_of(stored))
 
 
@@ -258,7 +297,7 @@ def _doubtful_elements(record: Resource, stored: Resource) -> list[str]:
     """Return the elements by which a record may be another one than the stored one that it replaces."""
     type_ = record["resourceType"]
     if type_ in PEOPLE:
-        return [] if type_ == _PATIENT else Traits.of(record).differences(Traits.of(stored))
+        return []
     if type_ in _RESULTS:
         return [name for name in _TIMES if name in record and name in stored and record[name] != stored[name]]
     return [] if is_same_concept(concept_of(record), concept_of(stored)) else ["code"]
@@ -294,7 +333,7 @@ async def _holders(
 
 
 async def _changes(
-    caller: FhirRequest, document: DocumentBundle, known: dict[int, str]
+    caller: FhirRequest, document: DocumentBundle, known: dict[int, str], withdrawn: Collection[str]
 ) -> tuple[dict[str, Change], list[str]]:
     """Return the writes of a document's records by their keys, and the patients of all its records."""
     changes: dict[str, Change] = {}
@@ -309,7 +348,7 @@ async def _changes(
         patients.update(dict.fromkeys(change.patients))
         if not stored:
             changes[change.key] = change
-        elif _is_superseded(stored, record, origin):
+        elif _is_superseded(stored, record, origin, withdrawn):
             changes[change.key] = change
             if elements := ", ".join(_doubtful_elements(record, resource_in(stored))):
                 text = f"Bundle.entry[{number}] replaces {change.key} by its identifier, but differs in {elements}."
@@ -320,14 +359,14 @@ async def _changes(
     return changes, [*patients]
 
 
-def _is_superseded(stored: Versions, record: Resource, origin: Origin) -> bool:
-    """Return True if a stored record is an unedited one of an older document than `origin`."""
+def _is_superseded(stored: Versions, record: Resource, origin: Origin, withdrawn: Collection[str]) -> bool:
+    """Return True if a stored record is an unedited one of an older document than `origin`, or a withdrawn one."""
     resource = resource_in(stored)
     # A patient whom the sender has named would otherwise lose the identifiers by which its own source finds it.
     if is_conflict(stored) or {*identifiers_in(record)}.isdisjoint(identifiers_in(resource)):
         return False
     last = unpacked_origin(resource)
-    return last is not None and last.age.is_before(origin.age)
+    return last is not None and (last.age.is_before(origin.age) or last.record in withdrawn)
 
 
 async def _originals(

@@ -20,6 +20,8 @@ from tests import patient_httpx as httpx
 Json = dict[str, Any]
 
 WAIT = {"Ropewalk-Deadline": "60"}
+CLERK = {"Ropewalk-Who": "Practitioner/clerk"}
+"""The caller of a request that states none. `Ropewalk_Who=""` names nobody."""
 
 
 class Site:
@@ -33,7 +35,7 @@ class Site:
     async def ask(
         self, method: str, path: str, body: Any = None, *, status: int | None = None, **headers: str
     ) -> httpx.Response:
-        told = WAIT | {name.replace("_", "-"): value for name, value in headers.items()}
+        told = WAIT | CLERK | {name.replace("_", "-").title(): value for name, value in headers.items()}
         url = path if path.startswith("http") else f"{self.url}{path}"
         answer = await self.http.request(method, url, json=body, headers=told)
         if status is None:

@@ -11,6 +11,7 @@ from ropewalk.systems.clinical.fhir.validation import check
 from tests.systems.clinical.sites import Json, Site
 
 SUBJECT = {"reference": "Patient/1"}
+FULL = {"type": {"coding": [{"system": "http://loinc.org", "code": "60591-5"}]}}
 
 
 def identifiers(**values: str) -> list[Json]:

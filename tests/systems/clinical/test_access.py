@@ -94,6 +94,17 @@ async def open_clinic(folder: Path, oidc: str = 'fhir_needs = "scope"', **settin
         yield clinic
 
 
+async def test_a_scope_to_update_without_one_to_read_confirms_no_guess(tmp_path) -> None:
+    async with open_clinic(tmp_path) as clinic:
+        site, writer, guess = clinic.site, clinic.token("user/Patient.u"), RECORDS[0]
+        entry = {"resource": guess, "request": {"method": "PUT", "url": "Patient/rosa"}}
+        comparison = await site.ask("POST", "/fhir/$check-import", {"entry": [entry]}, **writer)
+        assert comparison.json()["entry"][0]["response"]["status"] == "409 Conflict"
+        retried = {"Idempotency_Key": "once", **writer}
+        callers = clinic.clerk, writer, writer, retried, retried
+        assert [(await site.put(guess, **each)).json()["meta"]["versionId"][0] for each in callers] == [*"12344"]
+
+
 async def test_a_caller_limited_to_a_patient_sees_no_other(tmp_path) -> None:
     async with open_clinic(tmp_path) as clinic:
         site = clinic.site
@@ -269,7 +280,7 @@ async def test_no_header_gets_past_a_consent(tmp_path) -> None:
                 assert writes[0].headers["etag"] != writes[1].headers["etag"]
         assert "Observation/own" not in await site.keys("Observation/_history", ropewalk_why="HOPERAT", **doctor)
         for nameless in (node.admin, proxy):
-            assert "who asks" in await site.refused(403, "GET", "Practitioner/1", **nameless)
+            assert "who asks" in await site.refused(403, "GET", "Practitioner/1", Ropewalk_Who="", **nameless)
         await site.refused(403, "GET", "Patient/rosa", ropewalk_who="Practitioner/1", **proxy)
         await site.get("Patient/rosa", ropewalk_who="Practitioner/1", ropewalk_why="HOPERAT", **proxy)
         await site.get("Patient/rosa", ropewalk_why="ETREAT", **await clinic.key("er", "viewer", "emergency"))

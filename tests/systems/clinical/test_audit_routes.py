@@ -294,7 +294,7 @@ def test_an_altered_or_removed_line_of_an_export_is_found() -> None:
     asyncio.run(main())
 
 
-def test_a_caller_who_is_denied_access_can_not_end_the_denial_but_in_an_emergency() -> None:
+def test_a_caller_who_is_denied_access_can_not_end_the_denial_even_in_an_emergency() -> None:
     async def main() -> None:
         async with open_site() as site:
             await with_denial(site)
@@ -306,7 +306,7 @@ def test_a_caller_who_is_denied_access_can_not_end_the_denial_but_in_an_emergenc
             assert len((await site.ask("GET", "/audit/refusals")).json()) == 3
             await site.refused(HTTPStatus.FORBIDDEN, "GET", "Patient/1", **WHO)
             await site.put(consent("2", about="2", denies="Practitioner/18"), **WHO)
-            await site.put(ended, Ropewalk_Why="ETREAT", **WHO)
+            await site.put(ended, status=HTTPStatus.FORBIDDEN, Ropewalk_Why="ETREAT", **WHO)
             [emergency] = (await site.ask("GET", "/audit/emergencies")).json()
             assert (emergency["interaction"], emergency["patient"]) == ("update", "Patient/1")
 

@@ -178,7 +178,7 @@ def test_a_security_context_protects_the_earlier_versions_of_its_file(context: s
             first = (await site.put(file)).headers["location"]
             for resource in (LETTER, file | {"securityContext": {"reference": context}}, policy("OPTOUT")):
                 await site.put(resource)
-            later_page = link_in(await site.get("Binary/scan/_history?_count=1"), "next")
+            later_page = link_in(await site.get("Binary/scan/_history?_count=1", Ropewalk_Who="Patient/1"), "next")
             for url in (first, str(later_page)):
                 await site.ask("GET", url, status=HTTPStatus.FORBIDDEN, Ropewalk_Who=NURSE)
 

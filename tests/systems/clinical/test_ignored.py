@@ -12,7 +12,7 @@ from ropewalk.systems.clinical.fhir.validation import check
 from tests.attention import ignored_notices
 from tests.events.webhooks.receiver import receiving
 from tests.systems.clinical.sites import Json, consent, observation, open_site, patient
-from tests.systems.clinical.subscriptions.hooks import subscription
+from tests.systems.clinical.subscriptions.hooks import backported, subscription
 
 pytestmark = pytest.mark.anyio
 
@@ -29,7 +29,8 @@ def elements_in(outcome: Json) -> list[str]:
 
 
 async def test_a_write_succeeds_with_a_warning_for_each_ignored_element(caplog: pytest.LogCaptureFixture) -> None:
-    denial = consent(denies="Practitioner/17")
+    denial, clerk = consent(denies="Practitioner/17"), {"Ropewalk_Who": "Practitioner/1"}
+    for_care = {"type": "permit", "purpose": [{"code": "TREAT"}]}
     async with open_site() as site:
         for resource, expected in (
             (patient(**labelled("N"), extension=NEGATED["modifierExtension"]), []),
@@ -37,17 +38,18 @@ async def test_a_write_succeeds_with_a_warning_for_each_ignored_element(caplog: 
             (observation("o", **NEGATED), ["Observation.modifierExtension"]),
             (patient(contact=[{"gender": "male"}, NEGATED]), ["Patient.contact[1].modifierExtension"]),
             (patient(implicitRules="urn:rules", **labelled("R")), ["Patient.implicitRules", "Patient.meta.security"]),
-            (denial | {"policy": [{"uri": "urn:opt-out"}]}, ["Consent.policy"]),
+            (denial | {"policy": [{"uri": "urn:theirs"}]}, []),
+            (denial | {"policy": [{"uri": "urn:theirs"}], "provision": for_care}, ["Consent.policy"]),
             (denial | {"verification": [{"verified": False}]}, ["Consent.verification"]),
         ):
-            response = await site.put(resource, Prefer="return=OperationOutcome")
+            response = await site.put(resource, Prefer="return=OperationOutcome", **clerk)
             headers = [
                 each.removeprefix('299 - "').partition(":")[0] for each in response.headers.get_list("warning")
             ]
             assert (elements_in(response.json()), headers, check(response.json())) == (expected, expected, [])
             validated = await site.ask("POST", f"/fhir/{resource['resourceType']}/$validate", resource)
             assert elements_in(validated.json()) == expected
-        assert (await site.get("Observation/o"))["modifierExtension"] == NEGATED["modifierExtension"]
+        assert (await site.get("Observation/o", **clerk))["modifierExtension"] == NEGATED["modifierExtension"]
         many = await site.put(patient(contact=[NEGATED] * 500))
         assert sum(map(len, many.headers.get_list("warning"))) < 2_500
         health = await site.ask("GET", "/health")
@@ -61,14 +63,8 @@ async def test_a_header_or_parameter_without_effect_gets_a_warning() -> None:
             ("PUT", "Patient/1?_format=json", {"If_None_Match": "*", "Accept": "*/*; fhirVersion=4.0"}, ""),
             ("POST", "Patient?gender=male", {}, ""),
             ("GET", "Patient/1?_summary=text", {}, ""),
-            ("PUT", "Patient/1", {"If_None_Exist": "gender=male"}, "If-None-Exist"),
-            ("PUT", "Patient/1", {"If_None_Match": 'W/"1"'}, "If-None-Match"),
-            ("PUT", "Patient/1", {"If_Unmodified_Since": "Mon, 01 Jan 2001 00:00:00 GMT"}, "If-Unmodified-Since"),
-            ("PUT", "Patient/1?gender=male", {}, "gender"),
-            ("POST", "Patient?_id=1", {}, "_id"),
-            ("POST", "Patient", {"X_Provenance": "{}"}, "X-Provenance"),
+            ("PUT", "Patient/1?client=ward", {}, "client"),
             ("GET", "Patient/1", {"Accept": "application/fhir+json; fhirVersion=3.0"}, "fhirVersion"),
-            ("DELETE", "Patient/1?_cascade=delete", {}, "_cascade"),
         ):
             response = await site.ask(method, f"/fhir/{path}", patient() if method[0] == "P" else None, **headers)
             assert [expected in each for each in response.headers.get_list("warning")] == [True] * bool(expected)
@@ -82,14 +78,14 @@ async def test_each_entry_of_a_bundle_has_its_own_warnings(type_: str) -> None:
             "request": {"method": "PUT", "url": f"Patient/{id_}"} | (request or {}),
         }
 
-    entries = [put("a"), put("b", **NEGATED), put("c") | NEGATED, put("d", {"ifNoneExist": "gender=male"})]
-    entries += [put("e", {"url": "Patient/e?active=true"}), put("f", {"url": "Patient?gender=other"})]
+    entries = [put("a"), put("b", **NEGATED), put("c") | NEGATED]
+    entries += [put("e", {"url": "Patient/e?client=ward"}), put("f", {"url": "Patient?gender=other"})]
     bundle = {"resourceType": "Bundle", "type": type_, "entry": entries}
     async with open_site() as site:
         answer = (await site.ask("POST", "/fhir", bundle)).json()
         assert [elements_in(each["response"].get("outcome", {})) for each in answer["entry"]] == [
             *([], ["Patient.modifierExtension"], ["Bundle.entry[2].modifierExtension"]),
-            *(["If-None-Exist"], ["query"], []),
+            *(["query"], []),
         ]
         assert check(answer) == []
         response = await site.ask("POST", "/fhir", bundle | labelled("V") | {"entry": entries[:1]})
@@ -100,32 +96,18 @@ async def test_each_entry_of_a_bundle_has_its_own_warnings(type_: str) -> None:
 
 async def test_an_import_counts_equal_warnings_and_names_what_it_leaves_out_of_a_bundle(tmp_path: Path) -> None:
     entries: list[Json] = [{"resource": patient(id_, **NEGATED)} for id_ in "abc"]
-    entries += [{"request": {"method": "DELETE", "url": f"Observation/{id_}"}} for id_ in ("gone", "never", "twice")]
     history = {"resourceType": "Bundle", "type": "history", "entry": entries, **labelled("R")}
     (file := tmp_path / "history.json").write_text(json.dumps(history))
     async with open_site() as site:
-        for id_ in ("gone", "twice"):
-            await site.put(observation(id_))
-        await site.ask("DELETE", "/fhir/Observation/twice")
         result = await asyncio.to_thread(CliRunner().invoke, load, [str(file), "--url", site.url, "--json"])
-    label, deletion, modifier = json.loads(result.stdout)["warnings"]
-    assert (result.exit_code, "Bundle.meta.security" in label, "Observation/gone" in deletion) == (0, True, True)
+    label, modifier = json.loads(result.stdout)["warnings"]
+    assert (result.exit_code, "Bundle.meta.security" in label) == (0, True)
     assert "Bundle.entry[0] and 2 more: Patient.modifierExtension" in modifier
 
 
-async def test_a_subscription_that_asks_for_ids_only_or_for_a_filter_is_warned(
-    caplog: pytest.LogCaptureFixture,
-) -> None:
-    def backported(name: str, **value: str) -> Json:
-        url = f"http://hl7.org/fhir/uv/subscriptions-backport/StructureDefinition/backport-{name}"
-        return {"extension": [{"url": url, **value}]}
-
+async def test_a_subscription_that_asks_for_heartbeats_is_warned(caplog: pytest.LogCaptureFixture) -> None:
     async with receiving() as hook, open_site(subscriptions=True) as site:
-        whole = subscription(hook.url, _payload=backported("payload-content", valueCode="full-resource"))
-        ids = subscription(hook.url, _payload=backported("payload-content", valueCode="id-only"))
-        narrowed = whole | {"_criteria": backported("filter-criteria", valueString="Observation?patient=1")}
-        for wish, expected in ((whole, []), (ids, [".channel.payload"]), (narrowed, [".criteria"])):
-            response = await site.put(wish, Prefer="return=OperationOutcome")
-            assert elements_in(response.json()) == [f"Subscription{each}.extension" for each in expected]
-            assert ("whole records" in response.headers.get("warning", "")) == (wish is ids)
-    assert "Subscription.channel.payload.extension is ignored" in caplog.text
+        wish = subscription(hook.url, **backported("heartbeat-period", valueUnsignedInt=60))
+        response = await site.put(wish, Prefer="return=OperationOutcome")
+        assert elements_in(response.json()) == ["Subscription.channel.extension"]
+    assert "Subscription.channel.extension is ignored" in caplog.text

@@ -9,7 +9,6 @@ import pytest
 from ropewalk.systems.clinical.links import relinked
 from tests.systems.clinical.sites import Json, consent, observation, open_site, patient
 
-CHECKED = "conditional-references=refuse"
 THERE = "https://lab.example/fhir"
 URN = "urn:uuid:00000000-0000-4000-8000-000000000001"
 RENAMED = {f"{THERE}/Binary/9": "Binary/1", URN: "Binary/2", f"{THERE}/ValueSet/9": "ValueSet/1"}
@@ -84,7 +83,7 @@ def test_a_conditional_update_without_a_match_does_not_replace_the_resource_with
 
 
 @pytest.mark.anyio
-async def test_a_conditional_reference_outside_a_transaction_is_refused_on_request() -> None:
+async def test_a_conditional_reference_outside_a_transaction_is_refused_without_a_match() -> None:
     subject = {"subject": {"reference": "Device?identifier=17"}}
     resource = observation("1") | subject
     entry = {"resource": resource, "request": {"method": "PUT", "url": "Observation/1"}}
@@ -96,24 +95,21 @@ async def test_a_conditional_reference_outside_a_transaction_is_refused_on_reque
             ("POST", "Observation", resource),
             ("PATCH", "Observation/1", subject),
         ):
-            assert "is a search" in await site.refused(422, *request, Prefer=CHECKED)
-        for prefer, status in ((CHECKED, "422"), ("return=minimal", "200")):
-            [answer] = (await site.ask("POST", "/fhir", batch, Prefer=prefer)).json()["entry"]
-            assert answer["response"]["status"].startswith(status)
-        await site.put(batch | {"id": "stored"}, Prefer=CHECKED)
+            assert "is a search" in await site.refused(422, *request)
+        [answer] = (await site.ask("POST", "/fhir", batch)).json()["entry"]
+        assert answer["response"]["status"].startswith("422")
+        await site.put(batch | {"id": "stored"})
 
 
 @pytest.mark.anyio
 async def test_a_record_with_a_stored_conditional_reference_can_be_changed() -> None:
     resource = observation("1") | {"performer": [{"reference": "Practitioner?identifier=17"}]}
     async with open_site() as site:
-        await site.put(resource)
-        await site.put(resource | {"status": "amended"}, Prefer=CHECKED)
-        await site.ask("PATCH", "/fhir/Observation/1", {"status": "cancelled"}, Prefer=CHECKED)
+        await site.put(resource, Ropewalk_Import="newer")
+        await site.put(resource | {"status": "amended"})
+        await site.ask("PATCH", "/fhir/Observation/1", {"status": "cancelled"})
         assert (await site.get("Observation/1"))["status"] == "cancelled"
-        await site.refused(
-            422, "PATCH", "Observation/1", {"subject": {"reference": "Patient?identifier=17"}}, Prefer=CHECKED
-        )
+        await site.refused(422, "PATCH", "Observation/1", {"subject": {"reference": "Patient?identifier=17"}})
         # Success would confirm a guess about a record that the caller may not read.
         await site.put(consent(denies="Practitioner/nurse"))
-        await site.refused(422, "PUT", "Observation/1", resource, Ropewalk_Who="Practitioner/nurse", Prefer=CHECKED)
+        await site.refused(422, "PUT", "Observation/1", resource, Ropewalk_Who="Practitioner/nurse")

@@ -13,6 +13,7 @@ from ropewalk.errors import Rejected
 from ropewalk.replication.sites import at_site
 from ropewalk.storage.shared_memory import SharedMemory
 from ropewalk.systems.clinical.service import clinical_with
+from ropewalk.systems.clinical.strong import StrongPolicy
 from tests.access.secured import access_folder, secured
 from tests.systems.clinical.sites import WAIT, Json, Site, open_site, patient
 from tests.systems.clinical.test_sites import switched
@@ -109,7 +110,11 @@ async def test_only_the_home_books_while_the_link_is_cut() -> None:
         await south.refused(HTTPStatus.PRECONDITION_FAILED, "POST", "", bundle)
 
 
-async def test_a_slot_that_was_booked_twice_is_a_conflict_although_its_versions_are_equal() -> None:
+async def test_a_slot_that_was_booked_twice_is_a_conflict_although_its_versions_are_equal(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    # As at sites up to 0.9.0.
+    monkeypatch.setattr(StrongPolicy, "parse", lambda *_: StrongPolicy())
     async with linked() as (north, south):
         etag = (await north.put(slot())).headers["etag"]
         await caught_up(south)
@@ -118,6 +123,20 @@ async def test_a_slot_that_was_booked_twice_is_a_conflict_although_its_versions_
         await switched(south, "north", is_open=True)
         await caught_up(south)
         assert await south.keys("Slot?_tag=conflict") == ["Slot/9"]
+
+
+async def test_by_default_only_a_slot_s_home_books_it_during_a_cut() -> None:
+    async with linked() as (north, south):
+        etag = (await north.put(slot())).headers["etag"]
+        await caught_up(south)
+        await switched(south, "north", is_open=False)
+        assert await race((north, south), slot(status="busy"), {"If-Match": etag}) == [200, UNREACHABLE]
+
+
+async def test_a_site_that_is_alone_takes_conditional_writes_of_slots() -> None:
+    async with open_site() as site:
+        for status in (HTTPStatus.CREATED, HTTPStatus.OK):
+            await site.ask("POST", "/fhir/Slot", slot(), status=status, If_None_Exist="status=free")
 
 
 async def test_a_home_outlasts_writes_elsewhere_and_the_erasure_of_the_history() -> None:
@@ -161,6 +180,7 @@ async def test_writes_that_no_single_home_can_decide_are_refused() -> None:
 
 async def test_two_sites_without_a_link_reach_each_other_through_a_third() -> None:
     async with linked() as (north, south), open_site("west", peers=[north.url]) as west:
+        await caught_up(west)
         created = await west.put(slot())
         await south.get("Slot/9", Ropewalk_Token=created.headers["ropewalk-token"])
         await until_behind(south, None)
@@ -185,9 +205,11 @@ async def test_both_sides_of_a_cut_link_say_that_they_are_behind_until_it_is_joi
 async def test_a_retired_site_is_not_waited_for_and_its_records_can_get_another_home() -> None:
     async with open_site("north", strong=["Slot=north"], retired=["south"]) as north:
         async with open_site("south", peers=[north.url]) as south:
-            await north.get("Slot/9", Ropewalk_Token=(await south.put(slot())).headers["ropewalk-token"])
+            created = await south.ask("POST", "/fhir/Slot", slot())
+            id_ = created.json()["id"]
+            await north.get(f"Slot/{id_}", Ropewalk_Token=created.headers["ropewalk-token"])
         await switched(north, "south", is_open=False)
-        await north.put(slot(status="busy"))
+        await north.put(slot(id_, status="busy"))
         assert "ropewalk-behind" not in (await north.put(patient(), **STRONG)).headers
 
 

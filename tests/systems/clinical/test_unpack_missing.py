@@ -8,6 +8,7 @@ import pytest
 from ropewalk.systems.clinical import missing_records
 from tests.systems.clinical.sites import Json, observation, open_site
 from tests.systems.clinical.summaries import (
+    FULL,
     SUBJECT,
     allergy,
     clinic,
@@ -58,6 +59,19 @@ async def test_missing_records_are_named_and_a_second_import_can_retire_them(
         history = (await site.get(f"{report['missing'][0]}/_history"))["entry"]
         assert [each["resource"]["status"] for each in history] == ["unknown", "active"]
         assert "Loaded 0 resources; 0 refused." in (await imported(site, tmp_path, later, "--retire-missing")).stdout
+
+
+@pytest.mark.parametrize(
+    ("query", "expected"),
+    [("", "apixaban metformin"), ("retireMissing=false", "apixaban metformin metformin warfarin")],
+)
+async def test_a_full_summary_retires_what_it_has_dropped_by_default(query: str, expected: str) -> None:
+    async with open_site() as site:
+        await unpack(site, summary(1, drug("warfarin"), drug("metformin"), **FULL))
+        await unpack(
+            site, summary(2, drug("warfarin", "stopped"), drug("metformin"), drug("apixaban"), **FULL), query
+        )
+        assert await texts(site, ACTIVE) == expected.split()
 
 
 async def test_a_repeat_retires_only_the_subject_s_records_if_the_document_has_other_patients() -> None:

@@ -38,6 +38,14 @@ def named(*names: Json) -> Json:
         (named({"text": "Mia Holt"}), named({"text": "Ada Holt"}), "name.given"),
         (named({"text": "Holt, Mia"}), person("Mia"), ""),
         (named({"family": "Holt", "text": "Ms Holt"}), person("Mia"), ""),
+        (*(named({"family": "Holt", "text": f"{each} Holt"}) for each in ("Mia", "Zoe")), "name.given"),
+        (named({"family": "Holt", "text": "Dr. Mia Holt"}), named({"family": "Vale", "text": "Mia Vale"}), ""),
+        (named({"family": "Holt", "text": "Zoe Holt"}), person("Mia"), "name.given"),
+        (named({"text": "Johanna Holt"}), person("Anna"), "name.given"),
+        (named({"text": "Mary Ann Holt"}), person("Maryann"), ""),
+        (named({"text": "山田太郎"}), person("太郎"), ""),
+        (named({"text": "김민수"}), person("민수"), ""),
+        (*(named({"family": "张", "text": each}) for each in ("张明", "张明明")), "name.given"),
         (person(identifier=identifiers(mrn="1") + identifiers(mrn="9")), MIA, ""),
         (*(person(identifier=identifiers(policy="F") + identifiers(policy=each)) for each in "12"), "identifier"),
     ],
@@ -73,7 +81,7 @@ async def test_a_twin_is_refused_although_the_first_one_s_summary_did_not_replac
         await unpack(site, summary(1, MIA, allergy("penicillin")))
         refusal = await site.refused(409, "POST", UNPACK, summary(2, LEO, allergy("peanut")))
         assert "differs in name.given, gender, identifier." in refusal
-        await unpack(site, summary(3, MIA), "strictMatch=true")
+        await unpack(site, summary(3, MIA))
         assert await texts(site, "AllergyIntolerance") == ["penicillin"]
 
 
@@ -83,17 +91,17 @@ async def test_a_trait_that_an_edit_has_removed_is_no_difference() -> None:
         [key] = (await unpack(site, summary(1, MIA)))["patient"]
         await site.put(person("Mia", id=key.partition("/")[2]))
         renumbered = person("Mia", identifier=identifiers(policy="F-77", mrn="5"))
-        assert (await unpack(site, summary(2, renumbered), "strictMatch=true"))["patient"] == [key]
+        assert (await unpack(site, summary(2, renumbered)))["patient"] == [key]
 
 
 @pytest.mark.anyio
-async def test_one_difference_joins_with_a_warning_or_is_refused_if_strict(tmp_path: Path) -> None:
+async def test_one_difference_is_refused_until_the_sender_names_the_patient(tmp_path: Path) -> None:
     async with open_site() as site:
         await site.put(person("Robert"))
         document = summary(1, person("Bob"), allergy("latex"))
-        strict = await imported(site, tmp_path, document, "--strict-match")
-        assert (strict.exit_code, "differs in name.given" in strict.stderr) == (1, True)
-        joined = await imported(site, tmp_path, document)
+        refused = await imported(site, tmp_path, document)
+        assert (refused.exit_code, "differs in name.given" in refused.stderr) == (1, True)
+        joined = await imported(site, tmp_path, document, "--patient", "1")
         assert (joined.exit_code, "taken for Patient/1, but differs in name.given" in joined.stderr) == (0, True)
         assert await texts(site, "AllergyIntolerance?patient=1") == ["latex"]
 
@@ -112,7 +120,7 @@ async def test_a_named_patient_gets_the_records_under_their_consents_and_keeps_t
         assert (
             await imported(site, tmp_path, document, "--patient", mia, str(tmp_path / "summary.json"))
         ).exit_code == 2
-        result = await imported(site, tmp_path, document, "--patient", mia, "--strict-match")
+        result = await imported(site, tmp_path, document, "--patient", mia, "--who", "Practitioner/1")
         assert (result.exit_code, "differs in name.given" in result.stderr) == (0, True)
         assert await texts(site, "AllergyIntolerance?patient.identifier=urn:mrn|1") == ["latex"]
 
@@ -122,7 +130,7 @@ async def test_a_merged_registration_s_number_is_no_difference() -> None:
     async with open_site() as site:
         await site.put(person("Mia", identifier=identifiers(mrn="9")) | {"id": "kept"})
         await site.put(MIA | {"link": [{"type": "replaced-by", "other": {"reference": "Patient/kept"}}]})
-        assert (await unpack(site, summary(1, MIA), "strictMatch=true"))["patient"] == ["Patient/kept"]
+        assert (await unpack(site, summary(1, MIA)))["patient"] == ["Patient/kept"]
 
 
 @pytest.mark.anyio
@@ -143,7 +151,7 @@ async def test_earlier_merges_are_listed_from_histories_and_originals() -> None:
         [twin] = (await unpack(site, summary(2, LEO), f"patient={replaced}"))["document"]
         await unpack(site, summary(3, LEO))
         await site.put(person("Ada", id="local", identifier=identifiers(a="1")))
-        await unpack(site, summary(1, person("Eva", identifier=identifiers(a="1"))))
+        await unpack(site, summary(1, person("Eva", identifier=identifiers(a="1"))), "patient=local")
         [corrected] = (await unpack(site, summary(1, person("Kin", identifier=identifiers(a="2")))))["patient"]
         await site.put(await site.get(corrected) | {"name": [{"given": ["Kim"]}]})
         result = await asyncio.to_thread(CliRunner().invoke, suspected_merges, ["--url", site.url, "--json"])

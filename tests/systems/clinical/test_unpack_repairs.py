@@ -75,12 +75,10 @@ async def test_any_other_invalid_value_is_still_refused() -> None:
         assert await site.keys("_history") == []
 
 
-async def test_a_document_s_ignored_modifiers_get_warnings() -> None:
-    negated = allergy("latex", modifierExtension=[{"url": "urn:negated", "valueBoolean": True}])
+async def test_a_document_s_ignored_elements_get_warnings() -> None:
+    document = summary(1, allergy("latex", implicitRules="urn:rules"), confidentiality="R", status="preliminary")
     async with open_site() as site:
-        answer = await unpack(
-            site, summary(1, negated, confidentiality="R", status="entered-in-error"), "retire=true"
-        )
+        answer = await unpack(site, document, "retire=true")
         assert [each.partition(":")[0].rpartition(".")[2] for each in answer["warning"]] == [
-            *("confidentiality", "status", "modifierExtension", "query")
+            *("confidentiality", "status", "implicitRules", "query")
         ]

@@ -17,7 +17,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from functools import partial
 from http import HTTPStatus
-from itertools import groupby, islice
 from os import SEEK_END
 from pathlib import Path
 from tempfile import TemporaryFile
@@ -45,6 +44,7 @@ from ropewalk.cli import (
 from ropewalk.console import pluralize
 from ropewalk.systems.clinical.audit_trail import TRAIL_KEY
 from ropewalk.systems.clinical.chunks import FILE_URL
+from ropewalk.systems.clinical.cli.import_deletions import Deletion, apply_deletions
 from ropewalk.systems.clinical.cli.import_documents import NOT_UNPACKED, is_packed_document, unpack_document
 from ropewalk.systems.clinical.cli.import_links import BrokenLink, Linked, LinkResolver
 from ropewalk.systems.clinical.cli.import_remote import (
@@ -173,10 +173,10 @@ class _Result(NamedTuple):
 
 
 class _LeftOut(NamedTuple):
-    """The parts of the input's bundles that are not sent: `warnings`, and the place of each of the `deletions`."""
+    """The parts of the input's bundles that are no resources: `warnings`, and `deletions` by their records."""
 
     warnings: dict[str, None]
-    deletions: dict[str, str]
+    deletions: dict[str, Deletion]
 
 
 class _Loaded(msgspec.Struct):
@@ -222,14 +222,10 @@ class _Loaded(msgspec.Struct):
 @click.option("--replace", is_flag=True, help="Replace records even if they are newer, edited, or of another source.")
 @click.option("--unpack", is_flag=True, help="Store the entries of documents as records too, for searches to find.")
 @click.option(
-    "--strict-match",
-    is_flag=True,
-    help="With --unpack: refuse a patient who differs from the stored one in a single trait.",
-)
-@click.option(
     "--retire-missing",
     is_flag=True,
-    help="With --unpack: retire the drugs, allergies and problems that a source no longer lists.",
+    help="With --unpack: retire the drugs, allergies and problems that a source no longer lists, even if the "
+    "document is no full summary.",
 )
 @click.option(
     "--patient",
@@ -251,7 +247,6 @@ def load(
     source: str = "",
     replace: bool = False,
     unpack: bool = False,
-    strict_match: bool = False,
     retire_missing: bool = False,
     subject: str = "",
     new_patient: bool = False,
@@ -262,9 +257,10 @@ def load(
 ) -> None:
     """Import records from files, or from another server.
 
-    A resource that has an id keeps it, and replaces its earlier version. If one would replace a record of another
-    source, nothing is imported. An older version never replaces a newer one. Transactions and batches are applied as
-    they are. A file is a bundle or NDJSON, and may be gzipped; - is standard input.
+    A resource that has an id keeps it, and replaces its earlier version. If one would replace a record that may be of
+    another source, nothing is imported. An older version never replaces a newer one. Transactions and batches are
+    applied as they are, and a history's deletions delete unedited copies. A file is a bundle or NDJSON, and may
+    be gzipped; - is standard input.
 
     Links between the files hold in any order. Those that lead nowhere are listed.
 
@@ -275,10 +271,9 @@ def load(
         raise click.UsageError("Give either FILES, or --from URL. --link and the --from-… options need --from.")
     if unpack and remote:
         raise click.UsageError("--unpack needs FILES. Export the fetched documents, and import that file.")
-    options: dict[str, str | bool] = {"strictMatch": strict_match, "retireMissing": retire_missing}
-    options |= {"patient": subject, "newPatient": new_patient}
+    options: dict[str, str | bool] = {"retireMissing": retire_missing, "patient": subject, "newPatient": new_patient}
     if any(options.values()) and not unpack:
-        raise click.UsageError("--strict-match, --retire-missing, --patient and --new-patient need --unpack.")
+        raise click.UsageError("--retire-missing, --patient and --new-patient need --unpack.")
     if subject and new_patient:
         raise click.UsageError("Use --patient or --new-patient, not both.")
     if same_person and not link:
@@ -323,7 +318,7 @@ def load(
     else:
         _report(total)
         if check.clashes:
-            say("These records are of another source. Pass --source NAME to keep both, or --replace.", err=True)
+            say("These records may be of another source. Pass --source NAME to keep both, or --replace.", err=True)
     sys.exit(1 if total.refused or any(each.is_permanent for each in total.broken_links or []) else 0)
 
 
@@ -347,15 +342,17 @@ def _checked_import(
 ) -> _Loaded:
     if not replace:
         # Before anything is loaded: the records of a refused patient would be linked to the other source's.
-        check.run(_replacements(input_.renamed(), show))
+        check.run(lambda: _replacements(input_.renamed(), show))
     if check.clashes:
         return _Loaded(refused=check.clashes)
     with ThreadPoolExecutor(_AT_ONCE) as pool, TemporaryFile() as spool:
         existing = None if replace else check.existing
         total = _Import(client, pool, spool, show, existing=existing).run(input_.renamed(quiet=False))
     total.own = len(input_.skipped) or msgspec.UNSET
-    stale = _stale_copies(client, input_.deletions())
-    total.warnings = [*input_.left_out.warnings, *stale, *(total.warnings or [])] or msgspec.UNSET
+    deleted, undeleted = apply_deletions(client, input_.deletions(), replace=replace)
+    total.deleted = deleted or msgspec.UNSET
+    total.refused += undeleted
+    total.warnings = [*input_.left_out.warnings, *(total.warnings or [])] or msgspec.UNSET
     if input_.documents and input_.unpacks:
         # Last, since the other files may have their patients.
         _unpack(
@@ -364,18 +361,6 @@ def _checked_import(
     elif input_.documents:
         total.warnings = [*(f"{where} {NOT_UNPACKED}" for where in input_.documents), *(total.warnings or [])]
     return total
-
-
-def _stale_copies(client: CommandClient, deletions: Mapping[str, str]) -> Iterator[str]:
-    """Yield a warning for each deleted record that the server has, or may have if the caller can't search."""
-    for type_, group in groupby(sorted(deletions), key=lambda key: key.partition("/")[0]):
-        while keys := [*islice(group, _TOGETHER)]:
-            path = f"/fhir/{type_}?_elements=id&_id={','.join(key.partition('/')[2] for key in keys)}"
-            with suppress(Refusal):
-                found = {_name_of(each) for page in bundles(client, path, warns=False) for each in page.entry}
-                keys = [key for key in keys if key in found]
-            text = "was deleted at its source. An import deletes nothing, so a copy here stays."
-            yield from (f"{deletions[key]}: {key} {text}" for key in keys)
 
 
 def _unpack(
@@ -732,8 +717,8 @@ class _Input:
         for url, content in self._download.records() if self._download else ():
             yield _Sent(url, msgspec.Raw(content), url=url)
 
-    def deletions(self) -> dict[str, str]:
-        """Return the place of each deletion in a history, by the local key of its record."""
+    def deletions(self) -> dict[str, Deletion]:
+        """Return the deletions in histories that no later resource has undone, by the local keys of their records."""
         keys = {name: name.partition("/") for name in self.left_out.deletions if _KEY.fullmatch(name)}
         return {
             f"{type_}/{id_at(id_, self._source) if self._source else id_}": self.left_out.deletions[name]
@@ -743,6 +728,10 @@ class _Input:
     def renamed(self, *, quiet: bool = True) -> Iterator[_Sent]:
         """Yield them with their origins and their local ids."""
         for sent in self.unchanged(quiet=quiet):
+            if self.left_out.deletions and not sent.kind:
+                name, age = _named(sent)
+                if name in self.left_out.deletions and not age.is_before(self.left_out.deletions[name].origin.age):
+                    del self.left_out.deletions[name]
             if not sent.kind and is_packed_document(bytes(sent.content)):
                 self.documents[sent.where] = None
                 if self.unpacks:
@@ -763,12 +752,12 @@ def _replacements(items: Iterable[_Sent], show: Callable[[int, _Loaded], None]) 
     for sent in items:
         show(sent.file, _Loaded())
         if not sent.kind:
-            yield Replacement(sent.where, _named(sent)[0], bytes(sent.content))
+            yield Replacement(sent.where, _named(sent)[0], bytes(sent.content), sent.file)
             continue
         for at, entry in enumerate(msgspec.json.decode(sent.content, type=Bundle).entry):
             if entry.request.method in _REPLACING:
                 content = bytes(entry.resource) if entry.request.method == "PUT" else b""
-                yield Replacement(f"{sent.where}: Bundle.entry[{at}]", entry.request.url, content)
+                yield Replacement(f"{sent.where}: Bundle.entry[{at}]", entry.request.url, content, sent.file)
 
 
 def _read(path: Path, left_out: _LeftOut, *, quiet: bool) -> Iterator[_Sent]:
@@ -819,7 +808,11 @@ def _note_left_out(where: str, content: bytes, entries: Iterable[Entry], left_ou
         envelope = without_resources(read_roughly(content))
         for each in [] if validate(envelope) else ignored_in(envelope):
             left_out.warnings[f"{where}: {printable(f'{each.expression} {each.text}')}"] = None
-    left_out.deletions.update({_name_of(each): where for each in entries if each.request.method == "DELETE"})
+    for entry in (each for each in entries if each.request.method == "DELETE"):
+        name, url, response = _name_of(entry), entry.fullUrl.partition("/_history/")[0], entry.response
+        version = response.etag.removeprefix("W/").strip('"')
+        origin = Origin(url if url.endswith(f"/{name}") else name, version, response.lastModified)
+        left_out.deletions[name] = Deletion(where, origin)
 
 
 def _is_resource(line: bytes) -> bool:

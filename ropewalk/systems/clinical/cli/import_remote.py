@@ -116,12 +116,12 @@ class PatientDownload:
         fetched = {_local_key(each, source) for each in self._keys}
         copies = [
             f"{each['resourceType']}/{each['id']}"
-            for each in _local_records(client, f"{patient}/$everything")
+            for each in local_records(client, f"{patient}/$everything")
             if each["id"].startswith(f"{source}.") and each["resourceType"] not in SHARED
         ]
         deleted = 0
         for copy in (each for each in copies if each not in fetched):
-            history = [*_local_records(client, f"{copy}/_history")]
+            history = [*local_records(client, f"{copy}/_history")]
             if (imported := last_imported(history)) is None:
                 continue
             origin = origins_of(imported)[-1]
@@ -132,8 +132,7 @@ class PatientDownload:
                     f"{copy} is no longer among the patient's records there. Check it, or delete it."
                 )
             elif replace or has_same_content(history[0], imported):
-                etag = f'W/"{history[0]["meta"]["versionId"]}"'
-                _transact(client, {"request": {"method": "DELETE", "url": copy, "ifMatch": etag}})
+                delete_version(client, history[0])
                 deleted += 1
             else:
                 self.failures.append(f"{copy} was deleted at its source, but edited here. Check it, and delete it.")
@@ -266,10 +265,10 @@ def _survivors_of(client: CommandClient, patient: str) -> list[str]:
     """Return the patients of other sources into which an imported one is merged."""
     survivors = [
         f"Patient/{each['id']}"
-        for each in _local_records(client, f"Patient?link={patient}")
+        for each in local_records(client, f"Patient?link={patient}")
         if patient in _linked_as(each, "replaces")
     ]
-    for each in _local_records(client, f"Patient?_id={patient.partition('/')[2]}"):
+    for each in local_records(client, f"Patient?_id={patient.partition('/')[2]}"):
         survivors += _linked_as(each, "replaced-by")
     return [each for each in survivors if not each.startswith(f"{patient.partition('.')[0]}.")]
 
@@ -291,11 +290,18 @@ def merge_into(client: CommandClient, survivor: str, replaced: str) -> None:
         _transact(client, entry)
 
 
+def delete_version(client: CommandClient, record: Resource) -> None:
+    """Delete a local record. Raises Refusal if it has changed since this version."""
+    key, etag = f"{record['resourceType']}/{record['id']}", f'W/"{record["meta"]["versionId"]}"'
+    _transact(client, {"request": {"method": "DELETE", "url": key, "ifMatch": etag}})
+
+
 def _transact(client: CommandClient, entry: Resource) -> None:
     client.post("/fhir", {"resourceType": "Bundle", "type": "transaction", "entry": [entry]}, json_with(type=str))
 
 
-def _local_records(client: CommandClient, path: str) -> Iterator[Resource]:
+def local_records(client: CommandClient, path: str) -> Iterator[Resource]:
+    """Yield the resources in all pages of a search or a history at this server."""
     for page in bundles(client, f"/fhir/{path}", warns=False):
         yield from (
             read_roughly(bytes(it.resource)) for it in page.entry if it.resource and it.search.mode != "outcome"

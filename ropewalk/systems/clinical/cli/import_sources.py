@@ -27,6 +27,7 @@ from ropewalk.systems.clinical.limits import PAGE_MAX, RESOURCE_BYTES_MAX
 from ropewalk.systems.clinical.links import references_of, relinked, urls_of
 from ropewalk.systems.clinical.origins import ORIGIN_URL, Origin, content_checksum, origins_of, with_origins
 from ropewalk.systems.clinical.resources import UNPACKED_FOR
+from ropewalk.systems.clinical.same_record import contradicts, shows_one_record
 from ropewalk.systems.clinical.versions import is_version_id
 
 _SOURCE: Final = re.compile("[A-Za-z0-9-]{1,27}")
@@ -46,6 +47,7 @@ class Replacement(NamedTuple):
     where: str
     key: str
     content: bytes
+    file: int
 
 
 class SourceCheck:
@@ -61,10 +63,32 @@ class SourceCheck:
         self.existing: set[str] = set()
         self.clashes: list[str] = []
         self.warning = ""
+        self._is_named = any_site
+        self._files: dict[str, int] = {}
+        """The first file that has each record."""
+        self._repeated: set[str] = set()
+        """The records that several files have."""
 
-    def run(self, writes: Iterable[Replacement]) -> None:
-        """Check the writes. A resource is sent only if its id is taken."""
+    def run(self, writes: Callable[[], Iterable[Replacement]]) -> None:
+        """Check the writes against the server, and against those of the other files."""
+        self._check_stored(writes())
+        if self._repeated and not self._is_named:
+            self._check_repeated(writes())
+
+    def _check_repeated(self, writes: Iterable[Replacement]) -> None:
+        last: dict[str, Replacement] = {}
+        for each in (it for batch in _batches(writes) for it in batch if it.content and it.key in self._repeated):
+            earlier, last[each.key] = last.get(each.key, each), each
+            if earlier.file != each.file:
+                one, other = _compared(earlier), _compared(each)
+                if contradicts(one, other) or not shows_one_record(one, other):
+                    text = f"{each.key} is also in {earlier.where}, and nothing shows that both are one record."
+                    self.clashes.append(f"{each.where}: {text}")
+
+    def _check_stored(self, writes: Iterable[Replacement]) -> None:
+        """Ask the server about the writes. A resource is sent only if its id is taken."""
         for batch in _batches(writes):
+            self._repeated.update(it.key for it in batch if self._files.setdefault(it.key, it.file) != it.file)
             responses = self._responses(batch, with_resources=False)
             taken = [each for each, response in zip(batch, responses, strict=True) if response["status"][:3] != "201"]
             self.existing.update(each.key for each in taken)
@@ -88,7 +112,7 @@ class SourceCheck:
         entries = [
             {
                 "request": {"method": "PUT", "url": each.key},
-                **({"resource": _compared(each)} if with_resources else {}),
+                **({"resource": msgspec.Raw(write(_compared(each)))} if with_resources else {}),
             }
             for each in batch
         ]

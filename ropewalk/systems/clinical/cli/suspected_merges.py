@@ -18,7 +18,7 @@ from ropewalk.systems.clinical.documents import UNPACKED_KEY, unpacked_origin
 from ropewalk.systems.clinical.fhir.codec import Resource, read_roughly
 from ropewalk.systems.clinical.limits import PAGE_MAX
 from ropewalk.systems.clinical.resources import UNPACKED_FOR
-from ropewalk.systems.clinical.traits import Traits, are_two_people
+from ropewalk.systems.clinical.traits import Traits
 
 _COLUMNS: Final = {name: name for name in ("patient", "grade", "differences", "document", "earlier")}
 _DOCUMENTS_AT_ONCE: Final = 20
@@ -40,8 +40,8 @@ def suspected_merges(*, who: str, why: str, url: str, as_json: bool) -> None:
     """List patients that --unpack may have merged with others.
 
     A row names a document, and an earlier version or document of its patient that differs from it. The grade is
-    `probable` if an import now refuses such a document, and `possible` if it warns. Nothing is changed. Patients whom
-    a consent denies the caller are left out.
+    `probable` for another birth date or several differences, and otherwise `possible`. Nothing is changed. Patients
+    whom a consent denies the caller are left out.
     """
     with (
         open_command_client(url, headers=terms(who, why)) as client,
@@ -89,10 +89,14 @@ def _rows(patient: str, descriptions: list[_Description]) -> Iterator[Resource]:
         if not description.document or any(it.document and it.traits == description.traits for it in earlier):
             continue
         compared = [(description.traits.differences(each.traits), each.where) for each in earlier]
-        differences, where = max(compared, key=lambda it: (are_two_people(it[0]), len(it[0])), default=([], ""))
+        differences, where = max(compared, key=lambda it: (_is_probable(it[0]), len(it[0])), default=([], ""))
         if differences:
-            grade = "probable" if are_two_people(differences) else "possible"
+            grade = "probable" if _is_probable(differences) else "possible"
             yield dict(zip(_COLUMNS, (patient, grade, differences, description.document, where), strict=True))
+
+
+def _is_probable(differences: list[str]) -> bool:
+    return "birthDate" in differences or len(differences) > 1
 
 
 def _resources(client: CommandClient, path: str) -> Iterator[Resource]:

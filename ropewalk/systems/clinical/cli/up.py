@@ -57,7 +57,7 @@ def _origins(_context: click.Context, _option: click.Parameter, given: tuple[str
     multiple=True,
     metavar="TYPE[=SITE]",
     help="Make all writes of this type strong across sites: SITE decides them, by default the site that created the "
-    "record. Repeat it for several types, and give all sites the same.",
+    "record. Slots are always strong. Repeat it for several types, and give all sites the same.",
 )
 @click.option(
     "--retired-site",

@@ -11,6 +11,7 @@ from ropewalk.core import NO_ID, checksum, encode_value
 from ropewalk.errors import NotAccepted
 from ropewalk.host import now_ns
 from ropewalk.runtime import ServiceHandle
+from ropewalk.systems.clinical.consents import UNNAMED_CALLER
 from ropewalk.systems.clinical.feed import feed_end
 from ropewalk.systems.clinical.fhir.codec import Resource
 from ropewalk.systems.clinical.limits import REGISTRATIONS_MAX, SUBSCRIPTIONS_MAX
@@ -19,6 +20,7 @@ from ropewalk.systems.clinical.subscriptions.elements import (
     MASK,
     SUBSCRIPTION,
     SenderMark,
+    checked_content,
     checked_search,
     has_ended,
     headers_of,
@@ -57,7 +59,7 @@ async def admitted(caller: FhirRequest, resource: Resource, id_: str, *, is_tria
     present = await caller.versions_of(f"{SUBSCRIPTION}/{id_}")
     _, sender = registered_in(present, site)
     if registry is None and sender is None:
-        return with_sender(resource, None)
+        return with_sender(masked(resource), None)
     if caller.only_patient:
         raise may_not(f"This caller is limited to {caller.only_patient}, and can't subscribe. Poll with _since.")
 
@@ -75,10 +77,10 @@ async def admitted(caller: FhirRequest, resource: Resource, id_: str, *, is_tria
         return with_sender(stored, sender)
 
     terms = terms_of(resource)
-    owner = SubscriptionOwner(
-        caller.asked.who, caller.asked.why, caller.base, caller.rights.caller if caller.rights else None
-    )
+    who = "" if caller.asked.who == UNNAMED_CALLER else caller.asked.who
+    owner = SubscriptionOwner(who, caller.asked.why, caller.base, caller.rights.caller if caller.rights else None)
     if turns_on:
+        checked_content(resource)
         await search_by(caller.service, owner, checked_search(terms, owner.base).type)
         if has_ended(terms):
             raise invalid("end", f"The end {terms.end} has passed. Use a later time, or leave it out.")
@@ -102,8 +104,7 @@ async def imported_copy(caller: FhirRequest, resource: Resource, id_: str) -> Re
     _, sender = registered_in(await caller.versions_of(f"{SUBSCRIPTION}/{id_}"), "")
     if sender is not None:
         return None
-    if registry_of(caller.service) is not None and headers_of(resource):
-        resource = masked(resource)
+    resource = masked(resource)
     return with_status(with_sender(resource, None), "off") if sender_of(resource) else resource
 
 

@@ -17,6 +17,7 @@ from ropewalk.systems.clinical.limits import SUBSCRIPTION_HEADER_BYTES_MAX
 from ropewalk.systems.clinical.outcomes import FHIR, Refused, refused
 from ropewalk.systems.clinical.resources import first_ms
 from ropewalk.systems.clinical.subscriptions.registry import SubscriptionTerms
+from ropewalk.systems.clinical.unsupported import modifiers_in
 from ropewalk.systems.clinical.versions import Versions, unpacked
 
 SUBSCRIPTION: Final = "Subscription"
@@ -24,6 +25,13 @@ SUBSCRIPTION: Final = "Subscription"
 MASK: Final = "***"
 """The value that a stored Subscription shows for each header."""
 
+EMPTY: Final = "empty"
+ID_ONLY: Final = "id-only"
+FULL_RESOURCE: Final = "full-resource"
+"""The contents of a notification, in HL7's Subscriptions Backport guide."""
+
+_PAYLOAD_CONTENT: Final = "/StructureDefinition/backport-payload-content"
+_TOPIC: Final = "/StructureDefinition/backport-topic-canonical"
 _SENDER_URL: Final = "urn:ropewalk:sender"
 _HEADER: Final = re.compile(r"([!#$%&'*+.^_`|~0-9A-Za-z-]+):([\t -~]*)")
 _OWN_HEADERS: Final = frozenset((
@@ -124,6 +132,30 @@ def checked_search(terms: SubscriptionTerms, base: str) -> Search:
     return search
 
 
+def checked_content(subscription: Resource) -> str:
+    """Return how much of a record a Subscription asks for. Raises Refused for any other restriction."""
+    channel = subscription["channel"]
+    for problem in modifiers_in(subscription, SUBSCRIPTION):
+        raise Refused(HTTPStatus.UNPROCESSABLE_ENTITY, [problem._replace(text=f"{problem.text} Remove it.")])
+    payload = channel.get("_payload", {}).get("extension", [])
+    contents = [each.get("valueCode") for each in payload if each.get("url", "").endswith(_PAYLOAD_CONTENT)]
+    topics = [each for each in subscription.get("extension", ()) if each.get("url", "").endswith(_TOPIC)]
+    for element, extensions, advice in (
+        ("extension", topics, "Put a search into `criteria`."),
+        ("criteria.extension", subscription.get("_criteria", {}).get("extension"), "Put filters into `criteria`."),
+        ("channel.type.extension", channel.get("_type", {}).get("extension"), "Use a plain rest-hook."),
+    ):
+        if extensions:
+            raise invalid(element, f"The extension {extensions[0].get('url', '')[:150]} is not supported. {advice}")
+    if payload and (len(payload) > 1 or contents not in ([EMPTY], [ID_ONLY], [FULL_RESOURCE])):
+        text = (
+            f"A payload may have only the extension backport-payload-content: {EMPTY}, {ID_ONLY} or {FULL_RESOURCE}."
+        )
+        raise invalid("channel.payload.extension", text)
+    content: str = contents[0] if contents else FULL_RESOURCE
+    return EMPTY if content == FULL_RESOURCE and not channel.get("payload") else content
+
+
 def headers_of(subscription: Resource) -> dict[str, str]:
     """Return a Subscription's headers, by lower-case name. Raises Refused, without the value, if one is invalid."""
     lines = [each or "" for each in subscription["channel"].get("header", ())]
@@ -144,11 +176,12 @@ def headers_of(subscription: Resource) -> dict[str, str]:
 
 
 def masked(subscription: Resource) -> Resource:
-    """Return a Subscription without the values of its headers, which must be valid."""
+    """Return a Subscription without the values of its headers. An invalid header may be a bare secret."""
     channel = subscription["channel"]
     if "header" not in channel:
         return subscription
-    lines = [f"{each.partition(':')[0]}: {MASK}" for each in channel["header"]]
+    headers = [_HEADER.match(each or "") for each in channel["header"]]
+    lines = [f"{each[1]}: {MASK}" if each else MASK for each in headers]
     return subscription | {"channel": channel | {"header": lines}}
 
 

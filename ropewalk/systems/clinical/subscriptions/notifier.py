@@ -37,18 +37,22 @@ from ropewalk.systems.clinical.limits import (
     REJECTED_PAUSE_S_MAX,
 )
 from ropewalk.systems.clinical.messages import Look
-from ropewalk.systems.clinical.outcomes import Refused
+from ropewalk.systems.clinical.outcomes import FHIR, Refused
 from ropewalk.systems.clinical.requests import FhirRequest
 from ropewalk.systems.clinical.resources import add_conflict_tag, resource_in
 from ropewalk.systems.clinical.search_index import Finder
 from ropewalk.systems.clinical.subscriptions.backlog import FeedPosition, KeyedVersions, next_steps
 from ropewalk.systems.clinical.subscriptions.elements import (
+    FULL_RESOURCE,
+    ID_ONLY,
     SenderMark,
+    checked_content,
     checked_search,
     has_ended,
     is_on,
     registered_in,
 )
+from ropewalk.systems.clinical.subscriptions.id_only import id_only_notification
 from ropewalk.systems.clinical.subscriptions.owners import search_by
 from ropewalk.systems.clinical.subscriptions.probes import Delivery, Probe, Prober
 from ropewalk.systems.clinical.subscriptions.registry import HEADER_SECRET, NotifiedCursor, Registration
@@ -275,14 +279,20 @@ class Notifier:
         await self._finder.caught_up(self._node)
         request = await self._request()
         subscription = await request.versions_of(self._key)
-        _, mark = registered_in(subscription, self._mark.site)
+        stored, mark = registered_in(subscription, self._mark.site)
         if mark != self._mark or has_ended(terms) or not is_on(subscription):
             raise NotAccepted(f"{self._key} is being stopped.")
+        # A registration lacks the extensions, and releases up to 0.9.0 have accepted any.
+        content = checked_content(stored)
         headers = {name: unseal(self._node, value, purpose=HEADER_SECRET) for name, value in secrets.items()}
         version = await stored_version(self._node, key, stamp)
         if version is None or not await _is_disclosed(request, key, version):
             return Delivery.WITHHELD
-        if terms.payload:
+        if content == ID_ONLY:
+            body = write(id_only_notification(request.base, self._key, key, version))
+            headers = {"content-type": terms.payload or FHIR} | headers
+            answer = await self._sender.post(terms.endpoint, headers=headers, body=body)
+        elif content == FULL_RESOURCE:
             # With a payload, FHIR takes the endpoint for the base URL of a server, and updates the resource there.
             base, separator, query = terms.endpoint.partition("?")
             resource = await _resource_of(request, key, version)

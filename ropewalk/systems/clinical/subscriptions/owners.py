@@ -40,6 +40,7 @@ async def search_by(node: ServiceHandle, owner: SubscriptionOwner, type_: str) -
         raise may_not(f"A subscription can't override consents. Use another purpose than {EMERGENCY}.")
     request = _OwnerSearch(node, owner, type_, await _current_rights(node, owner))
     request.check_rights()
+    await request.treat_unnamed_as_anybody()
     return request
 
 

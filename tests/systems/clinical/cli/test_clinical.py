@@ -32,7 +32,7 @@ def test_records_are_loaded_exported_decided_about_and_audited_at_all_sites(tmp_
     file.write_text("\n".join(map(json.dumps, lines)))
     with running("up", "clinical", "--sites", "3", "--engine", f"sqlite:{tmp_path / 'data'}") as started:
         urls = [site["url"] for site in started.started["sites"]]
-        [loaded] = asked(urls[0], "load", str(file), "--who", "Practitioner/1", code=1)
+        [loaded] = asked(urls[0], "import", str(file), "--who", "Practitioner/1", code=1)
         assert (loaded["loaded"], len(loaded["refused"])) == (2, 1)
         assert "line 3: " in loaded["refused"][0]
         assert "Patient.gender" in loaded["refused"][0]
@@ -124,10 +124,10 @@ def test_large_and_compressed_bundles_and_those_of_other_servers_are_loaded(tmp_
     (tmp_path / "lines.ndjson").write_text("{\n" + json.dumps(PATIENT | {"id": "2"}))
     with running("up", "clinical", "--engine", f"sqlite:{tmp_path / 'data'}") as started:
         url = started.started["url"]
-        [loaded] = asked(url, "load", *(f"{tmp_path}/{name}.json.gz" for name in files))
+        [loaded] = asked(url, "import", *(f"{tmp_path}/{name}.json.gz" for name in files))
         assert loaded == {"loaded": 93, "refused": [], "older": 0}
         names = ("broken.json", "many.json", "lines.ndjson")
-        [loaded] = asked(url, "load", *(f"{tmp_path}/{name}" for name in names), code=1)
+        [loaded] = asked(url, "import", *(f"{tmp_path}/{name}" for name in names), code=1)
         assert (loaded["loaded"], len(loaded["refused"])) == (26, 2)
         assert "broken.json: Invalid JSON" in loaded["refused"][0]
         assert "lines.ndjson, line 1: Invalid JSON" in loaded["refused"][1]
@@ -140,7 +140,7 @@ def test_large_and_compressed_bundles_and_those_of_other_servers_are_loaded(tmp_
 
 def test_of_several_versions_the_newest_is_imported_wherever_it_is(tmp_path: Path) -> None:
     def version(id_: str, gender: str, **meta: str) -> dict[str, Any]:
-        return PATIENT | {"id": id_, "gender": gender} | ({"meta": meta} if meta else {})
+        return PATIENT | {"id": id_, "name": [{"text": id_}], "gender": gender} | ({"meta": meta} if meta else {})
 
     noon, later = "2026-03-01T12:00:00Z", "2026-03-01T12:30:00+01:00"
     lines = [

@@ -59,6 +59,52 @@ async def test_two_sources_at_one_site_are_told_apart_by_their_content(tmp_path:
         assert await imported(site, tmp_path, updates) == (0, 2, [])
 
 
+async def test_a_replacement_needs_more_than_an_equal_id(tmp_path: Path) -> None:
+    uuid = "00000000-0000-4000-8000-000000000001"
+    async with open_site() as site:
+        measured = patient("2", extension=[{"url": "urn:weight", "valueDecimal": 3.25}])
+        for _ in range(2):
+            lines = [patient(gender="male"), patient(uuid), measured, observation("o")]
+            assert await imported(site, tmp_path, lines) == (0, 4, [])
+        for other in (patient(gender="female"), observation("o", code="other"), observation("o", date="2026-02-02")):
+            code, loaded, [problem] = await imported(site, tmp_path, [other])
+            assert (code, loaded, "nothing but the id" in problem) == (1, 0, True)
+        exported = await site.get("Patient/1") | {"gender": "other"}
+        updates = [exported, patient(uuid, gender="other"), observation("o", status="amended")]
+        assert await imported(site, tmp_path, updates) == (0, 3, [])
+
+
+async def test_two_files_of_one_import_replace_no_record_of_each_other(tmp_path: Path) -> None:
+    (south := tmp_path / "south.json").write_text(json.dumps(patient(name=[{"text": "B"}])))
+    async with open_site() as site:
+        code, loaded, [problem] = await imported(site, tmp_path, [patient(name=[{"text": "A"}])], str(south))
+        assert (code, loaded, "is also in" in problem) == (1, 0, True)
+
+
+@pytest.mark.parametrize(("options", "prefix"), [((), ""), (("--source", "s"), "s.")])
+async def test_a_history_s_deletion_deletes_only_an_unedited_copy(
+    tmp_path: Path, options: tuple[str, ...], prefix: str
+) -> None:
+    def deletion(id_: str) -> Json:
+        response = {"status": "204", "lastModified": "2026-05-02T08:00:00Z"}
+        return {"request": {"method": "DELETE", "url": f"Observation/{id_}"}, "response": response}
+
+    copies = [of_day(day, "final") | {"id": id_} for id_, day in (("copy", 1), ("edited", 1), ("newer", 3))]
+    entries = [*map(deletion, ("copy", "edited", "newer", "local", "absent"))]
+    history = {"resourceType": "Bundle", "type": "history", "entry": entries}
+    async with open_site() as site:
+        await imported(site, tmp_path, [patient(), *copies], *options)
+        await site.put(observation(f"{prefix}local"))
+        await site.ask("PATCH", f"/fhir/Observation/{prefix}edited", {"status": "amended"})
+        code, _, problems = await imported(site, tmp_path, [history], *options)
+        assert (code, "edited here" in problems[0], "no origin" in problems[1], len(problems)) == (1, True, True, 2)
+        assert await site.keys("Observation?_sort=_id") == [
+            f"Observation/{prefix}{each}" for each in ("edited", "local", "newer")
+        ]
+        assert await imported(site, tmp_path, [history, copies[2]], *options, "--replace") == (0, 1, [])
+        assert await site.keys("Observation") == [f"Observation/{prefix}newer"]
+
+
 async def test_records_get_the_ids_of_their_source_and_keep_their_links(tmp_path: Path) -> None:
     long, uuid, there = "x" * 64, "00000000-0000-4000-8000-000000000001", "https://south.example/fhir/Patient/2"
 

@@ -20,6 +20,12 @@ def subscription(url: str, id_: str = "s", criteria: str = "Observation?code=886
     }
 
 
+def backported(name: str, **value: object) -> Json:
+    """Return an element with an extension of HL7's Subscriptions Backport guide."""
+    url = f"http://hl7.org/fhir/uv/subscriptions-backport/StructureDefinition/backport-{name}"
+    return {"extension": [{"url": url, **value}]}
+
+
 async def ids_until(receiver: Receiver, last: str) -> list[str]:
     """Wait for a record, and return all so far, each once. They come in order, so no earlier one is still due."""
     await until(lambda: any(each.event["id"] == last for each in receiver.got))

@@ -13,6 +13,7 @@ from ropewalk.storage.shared_memory import SharedMemory
 from ropewalk.storage.urls import open_engine
 from ropewalk.systems.clinical.fhir.validation import check
 from ropewalk.systems.clinical.limits import REJECTED_MAX
+from ropewalk.systems.clinical.subscriptions import admission
 from ropewalk.systems.clinical.subscriptions.registry import (
     NotifiedCursor,
     Register,
@@ -21,8 +22,8 @@ from ropewalk.systems.clinical.subscriptions.registry import (
     registry_service,
 )
 from tests.events.webhooks.receiver import TAKEN, Got, answer, receiving
-from tests.systems.clinical.sites import WAIT, consent, observation, open_site, patient
-from tests.systems.clinical.subscriptions.hooks import SECRET, WHO, ids_until, subscription, with_status
+from tests.systems.clinical.sites import WAIT, Json, consent, observation, open_site, patient
+from tests.systems.clinical.subscriptions.hooks import SECRET, WHO, backported, ids_until, subscription, with_status
 from tests.systems.clinical.test_arrivals import FORGETFUL, expire_feed
 from tests.systems.clinical.test_several_nodes import drain
 from tests.systems.clinical.test_sites import switched
@@ -57,6 +58,48 @@ async def test_a_match_is_put_with_a_payload_and_posted_without() -> None:
         assert b64decode(audited["resource"]["entity"][-1]["query"]).decode() == f"Subscription/s to {full.url}/"
         assert [check(each) for each in (stored, put.event, audited["resource"])] == [[], [], []]
         assert SECRET not in str(await site.get("_history"))
+
+
+FILTER = {"_criteria": backported("filter-criteria", valueString="Observation?patient=1")}
+
+
+def asking_for(content: str) -> Json:
+    return {"_payload": backported("payload-content", valueCode=content)}
+
+
+async def test_an_endpoint_gets_no_more_of_a_record_than_it_has_asked_for() -> None:
+    async with receiving() as ids, receiving() as empty, receiving() as full, open_site(subscriptions=True) as site:
+        for hook, content in ((ids, "id-only"), (empty, "empty"), (full, "full-resource")):
+            assert "warning" not in (await site.put(subscription(hook.url, content, **asking_for(content)))).headers
+        await site.put(observation("o", valueString="reactive"))
+        await until(lambda: ids.got and empty.got and full.got)
+        [notification] = ids.got
+        status, focus = notification.event["entry"]
+        assert (notification.request_line, check(notification.event)) == ("POST /hook", [])
+        assert focus["fullUrl"] == f"{site.url}/fhir/Observation/o"
+        assert status["resource"]["parameter"][-1]["part"][-1]["valueReference"] == {"reference": focus["fullUrl"]}
+        assert [b"reactive" in each.got[0].body for each in (ids, empty, full)] == [False, False, True]
+
+
+async def test_a_filter_that_an_earlier_release_has_accepted_holds_back_notifications_until_an_update(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(admission, "checked_content", lambda _: "")
+    async with receiving() as hook, open_site(subscriptions=True) as site:
+        await site.put(subscription(hook.url) | FILTER)
+        for each in (observation("other", about="2"), observation("own")):
+            await site.put(each)
+        assert "Put filters into `criteria`" in (await with_status(site, "error"))["error"]
+        await site.put(subscription(hook.url, criteria="Observation?patient=1"))
+        assert await ids_until(hook, "own") == ["own"]
+
+
+@pytest.mark.parametrize("headers", [{}, {"Ropewalk_Import": "newer"}])
+async def test_a_site_without_subscriptions_stores_no_secret_header(headers: dict[str, str]) -> None:
+    async with open_site() as site:
+        wish = subscription("https://ward.example", header=[f"Authorization: {SECRET}", SECRET]) | {"status": "off"}
+        await site.put(wish, **headers)
+        assert (await site.get("Subscription/s"))["channel"]["header"] == ["Authorization: ***", "***"]
 
 
 async def test_a_failure_shows_and_what_waits_obeys_new_consents_and_erasures() -> None:
@@ -231,6 +274,9 @@ async def test_an_invalid_subscription_gets_its_element_s_error_and_changes_noth
             ("channel.header", subscription(hook.url, header=["A: " + "b" * 9_000])),
             ("channel.type", subscription(hook.url, type="email")),
             ("channel.payload", subscription(hook.url, payload="application/fhir+xml")),
+            ("channel.payload.extension", subscription(hook.url, **asking_for("some"))),
+            ("criteria.extension", subscription(hook.url) | FILTER),
+            ("modifierExtension", subscription(hook.url) | {"modifierExtension": [{"url": "urn:a", "valueId": "b"}]}),
             ("end", subscription(hook.url) | {"end": "2020-01-01T00:00:00Z"}),
         ):
             [issue] = (await site.put(wish, status=422)).json()["issue"]
