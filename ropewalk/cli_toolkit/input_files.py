@@ -11,9 +11,9 @@ import shutil
 import sys
 import zlib
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import nullcontext
 from datetime import UTC, tzinfo
-from functools import lru_cache
+from functools import cache
 from pathlib import Path
 from tempfile import NamedTemporaryFile
 from typing import IO, Any, Final, TypeVar
@@ -53,8 +53,10 @@ def content_of(name: str, *, bytes_max: int) -> bytes:
 
 
 def source_of(file: Path) -> Path:
-    """Return a path that can be opened repeatedly. Standard input is copied to a temporary file."""
-    return Path(_copied(sys.stdin.buffer).name) if str(file) == "-" else file
+    """Return a path that can be opened repeatedly. Standard input or another pipe is copied first."""
+    if str(file) == "-":
+        return Path(_copied(sys.stdin.buffer).name)
+    return Path(_copied(file).name) if file.is_fifo() or file.is_char_device() else file
 
 
 def unpacked(stream: io.BufferedReader) -> io.BufferedReader | gzip.GzipFile:
@@ -100,18 +102,6 @@ def zone_named(_: click.Context, __: click.Parameter, name: str | None) -> tzinf
         raise click.BadParameter(f"{name!r} is unknown. Use a name such as UTC or Europe/Berlin.") from None
 
 
-@contextmanager
-def rereadable(file: Path) -> Iterator[Path]:
-    """Yield a path that can be read repeatedly: that of a temporary copy, if the file is a pipe."""
-    if str(file) == "-" or file.is_file():
-        yield file
-        return
-    with file.open("rb") as pipe, NamedTemporaryFile() as copy:
-        shutil.copyfileobj(pipe, copy)
-        copy.flush()
-        yield Path(copy.name)
-
-
 def describe_read_error(error: Exception) -> str:
     """Return the reason text of an exception in `READ_ERRORS`."""
     return (error.strerror if isinstance(error, OSError) else None) or str(error)
@@ -122,12 +112,13 @@ def read_error(file: Path, error: Exception) -> click.ClickException:
     return _Unreadable(f"{file} can't be read: {describe_read_error(error)}")
 
 
-@lru_cache(maxsize=1)
-def _copied(stream: IO[bytes]) -> IO[bytes]:
+@cache
+def _copied(source: IO[bytes] | Path) -> IO[bytes]:
     """Copy the rest of a stream to a temporary file, which is removed at exit."""
     copied = NamedTemporaryFile()  # noqa: SIM115 - it stays open until the program ends
     atexit.register(copied.close)
-    shutil.copyfileobj(stream, copied)
+    with source.open("rb") if isinstance(source, Path) else nullcontext(source) as stream:
+        shutil.copyfileobj(stream, copied)
     copied.flush()
     return copied
 

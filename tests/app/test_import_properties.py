@@ -6,6 +6,7 @@ import random
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
+from functools import partial
 
 import msgspec
 import pytest
@@ -14,7 +15,7 @@ from rich.progress import Progress
 from ropewalk import App
 from ropewalk.app.data_tools.cli.row_input import read_file
 from ropewalk.app.data_tools.exports.copies import AppCopy
-from ropewalk.app.data_tools.exports.export import tables_of, write_csv, write_json_lines, write_raw_csv
+from ropewalk.app.data_tools.exports.export import tables_of, write_csv, write_json_lines
 from ropewalk.app.data_tools.imports.row_files import RowReader
 from ropewalk.app.database.rows.cells import Notation
 from ropewalk.app.node.serving.batches import _described
@@ -90,7 +91,7 @@ def test_a_table_is_imported_as_it_was_exported(dialect, seed, tmp_path):
     with app.test() as test:
         for row in rows:
             put.call_sync(row)
-        write = {"postgresql": write_raw_csv, "jsonl": write_json_lines}.get(dialect, write_csv)
+        write = write_json_lines if dialect == "jsonl" else partial(write_csv, is_raw=dialect == "postgresql")
         write(tables_of(AppCopy("stock", 0, test._machines), None), tmp_path / "out")
     [file] = (tmp_path / "out").glob("Item.*")
     notation, encoding = Notation(dialect=dialect if dialect == "postgresql" else None), None

@@ -168,3 +168,15 @@ def test_a_file_takes_effect_once_under_any_name_and_on_any_day(served, tmp_path
     assert "--again" in served.cli("import", "register", file, code=1)
     assert "Skipped 1 " in served.cli("import", "register", tmp_path / "weekly.csv", "--resume")
     assert "Imported 1 row." in served.cli("import", "register", file, "--again")
+
+
+def test_only_one_of_two_imports_that_begin_together_applies_the_file(served, tmp_path, monkeypatch):  # noqa: F811
+    def send(run, progress):
+        monkeypatch.setattr(import_command._Import, "send", original)
+        assert "Imported 1 row." in served.cli("import", "register", file, "--name", "copy")
+        original(run, progress)
+
+    original = import_command._Import.send
+    monkeypatch.setattr(import_command._Import, "send", send)
+    (file := tmp_path / "weekly.csv").write_text("count\n2\n")
+    assert "has just begun" in served.cli("import", "register", file, code=1)

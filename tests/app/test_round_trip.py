@@ -94,7 +94,8 @@ def test_a_file_that_may_be_a_renamed_export_is_validated_only_on_request(url, t
     (file := tmp_path / "saved.csv").write_text("id,text,quotes\n1,<,[]\n")
     rows, output = imported(url, command, file)
     assert (rows, "validated_twice" in output, "--revalidate" in output) == ([], True, True)
-    assert imported(url, command, file, "--revalidate")[0] == [repr(Comment(id=1, text="<"))]
+    for options in ["--revalidate"], ["--dialect", "postgresql"]:
+        assert imported(url, command, file, *options)[0] == [repr(Comment(id=1, text="<"))]
 
 
 @pytest.mark.parametrize("line", ["2,,a,", "2,a ,a,", "2,a,1,", "2,a,,"])

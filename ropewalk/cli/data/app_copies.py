@@ -19,7 +19,7 @@ from rich.progress import Progress
 
 from ropewalk.app.application import App
 from ropewalk.app.data_tools.exports.copies import AppCopy, NoData, on_copy, open_database_copy, run_on
-from ropewalk.app.data_tools.exports.export import tables_of, write_csv, write_json_lines, write_raw_csv, write_sqlite
+from ropewalk.app.data_tools.exports.export import tables_of, write_csv, write_json_lines, write_sqlite
 from ropewalk.app.data_tools.exports.rehearsal import Rehearsal, rehearse
 from ropewalk.app.state_machine.deploys.progress import PROGRESS_BAR
 from ropewalk.cli.launch.serve import found_app
@@ -105,7 +105,7 @@ def export(
         for table in tables:
             table.on_row = advance
         with TemporaryDirectory(dir=output.parent, prefix=f"{output.name}.", suffix=".part") as folder:
-            (write_raw_csv if raw else _WRITERS[kind])(tables, Path(folder, "export"))
+            (partial(write_csv, is_raw=True) if raw else _WRITERS[kind])(tables, Path(folder, "export"))
             Path(folder, "export").rename(output)
         return Exported(str(output), copy.time_ns, {table.name: table.count for table in tables})
 

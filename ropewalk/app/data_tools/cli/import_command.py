@@ -181,6 +181,7 @@ class _Import:
         """Decide which rows to send. Raises if the file needs an option."""
         last = self._ask(ReadRecord(self._command, self.scope.hex(), rows.aliases))
         self._rows, self._run = rows, run_after(last, rows.keys_within, self.scope, self._find, intent)
+        self._seen_ns = next((each.record.time_ns for each in last.others if not each.place), 0)
         if checks_zones and (fields := rows.naive & {*last.aware_fields}):
             self._check_zones(fields)
         for table in last.self_references:
@@ -211,7 +212,7 @@ class _Import:
         if not places:
             return
         try:
-            self._save(has_ended=False)
+            self._save(has_ended=False, after_ns=self._seen_ns)
             run.imported_among(places)
             self._send_all(progress.track(places, description="Sending"), waiting)
             for is_alone, groups in groupby(parents_first(waiting, self._parents), lambda each: len(each) == 1):
@@ -299,11 +300,10 @@ class _Import:
             imported.update(self._ask(FindImported(self._command, page)).imported)
         return imported
 
-    def _save(self, *, has_ended: bool) -> None:
+    def _save(self, *, has_ended: bool, after_ns: int | None = None) -> None:
         if has_ended or not self._run.needs_last_record:
-            self._ask(
-                SaveRecord(self._command, self.scope.hex(), self._run.record(has_ended=has_ended), self._rows.aliases)
-            )
+            record = self._run.record(has_ended=has_ended)
+            self._ask(SaveRecord(self._command, self.scope.hex(), record, self._rows.aliases, after_ns))
 
     def _ask(self, request: ImportRequest) -> ImportReply:
         return msgspec.convert(self._post("/imports", request, json_of(ImportReply)), ImportReply)

@@ -19,7 +19,6 @@ from ropewalk.cli_toolkit.input_files import (
     read_chunks,
     read_error,
     read_text,
-    rereadable,
     source_of,
     zone_named,
 )
@@ -62,9 +61,8 @@ file_options: Final = stacked(
 def read_file(file: Path, reader: RowReader, encoding: str | None, progress: Progress) -> Iterator[Row]:
     """Yield the rows of a file, or of standard input."""
     try:
-        with rereadable(file) as source:
-            has_mark = next(read_chunks(source), b"").startswith(BOM_UTF8)
-            yield from reader.rows(_Lines(source, encoding, progress), has_byte_order_mark=has_mark)
+        has_mark = next(read_chunks(file), b"").startswith(BOM_UTF8)
+        yield from reader.rows(_Lines(file, encoding, progress), has_byte_order_mark=has_mark)
     except READ_ERRORS as error:
         raise read_error(file, error) from error
 

@@ -180,36 +180,18 @@ def write_json_lines(tables: Sequence[ExportedTable], folder: Path) -> None:
             file.writelines(row + EXPORT_LINE_END.encode() for row in table.rows(etags))
 
 
-def write_csv(tables: Sequence[ExportedTable], folder: Path) -> None:
-    """Write TABLE.csv for each table into a new folder. Excel needs the byte-order mark to recognize UTF-8."""
+def write_csv(tables: Sequence[ExportedTable], folder: Path, *, is_raw: bool = False) -> None:
+    """Write TABLE.csv for each table into a new folder: for spreadsheets, or raw as PostgreSQL's `COPY` reads it."""
     folder.mkdir(mode=0o700)
     for table in tables:
-        columns = table.columns()
-        if table.needs_exact:
-            columns[EXACT] = "TEXT"
-        with (
-            (folder / f"{table.name}.csv").open("x", encoding="utf-8", newline="") as file,
-            etags_file(folder, table.name).open("xb") as etags,
-        ):
-            file.write(export_header(list(map(marked, columns))) + "\r\n")
-            for row in table.cells(list(columns), etags):
-                file.write(",".join(map(export_cell, map(_csv_cell, row, columns.values()))) + "\r\n")
-
-
-def write_raw_csv(tables: Sequence[ExportedTable], folder: Path) -> None:
-    """Write TABLE.csv for each table into a new folder, as PostgreSQL's `COPY` reads it."""
-    folder.mkdir(mode=0o700)
-    for table in tables:
-        columns = list(table.columns())
-        columns += [EXACT] * table.needs_exact
-        types = [table.schema.types.get(name, []) for name in columns]
-        with (
-            (folder / f"{table.name}.csv").open("x", encoding="utf-8", newline="") as file,
-            etags_file(folder, table.name).open("xb") as etags,
-        ):
-            file.write(",".join(map(export_cell, columns)) + "\n")
-            for row in table.cells(columns, etags):
-                file.write(",".join(map(export_cell, map(_raw_cell, row, types))) + "\n")
+        kinds = table.columns() | ({EXACT: "TEXT"} if table.needs_exact else {})
+        names, end = list(kinds), "\n" if is_raw else "\r\n"
+        types, path = [table.schema.types.get(name, []) for name in names], folder / f"{table.name}.csv"
+        with path.open("x", encoding="utf-8", newline="") as file, etags_file(folder, table.name).open("xb") as etags:
+            file.write((",".join(map(export_cell, names)) if is_raw else export_header([*map(marked, names)])) + end)
+            for row in table.cells(names, etags):
+                cells = map(_raw_cell, row, types) if is_raw else map(_csv_cell, row, kinds.values())
+                file.write(",".join(map(export_cell, cells)) + end)
 
 
 def write_sqlite(tables: Sequence[ExportedTable], file: Path) -> None:

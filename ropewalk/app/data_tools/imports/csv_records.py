@@ -1,6 +1,7 @@
 """The cells and the header of an exported CSV file, with the quotes that tell an empty text from NULL.
 
-An export has a byte-order mark, and quotes around the last name in its header. Other programs ignore both.
+An export has a byte-order mark, and quotes around the last name in its header. Excel needs the mark to
+recognize UTF-8, and other programs ignore both.
 
 Checked by: tests/app/test_round_trip.py
 """

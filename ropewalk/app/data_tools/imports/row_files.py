@@ -231,6 +231,9 @@ class RowReader:
         [dialect] = {each.dialect for each in notations.values()}
         is_verbatim, is_exported = dialect != "spreadsheet", dialect == "export" or EXACT in header
         may_be_exported = self._has_validated_fields(header)
+        if may_be_exported and dialect == "postgresql" and not self._is_saved_export(header):
+            self._warn("If this is a renamed `export --raw`, validators run a second time. See `Stored[YourRow]`.")
+            may_be_exported = False
         for row in table.rows(
             is_verbatim=is_verbatim, trusts_quotes=dialect == "export" or bool(self._notation.dialect)
         ):

@@ -18,8 +18,9 @@ from enum import Enum, auto
 from heapq import nsmallest
 from itertools import compress, islice
 from math import inf
-from typing import Final, Protocol
+from typing import Final
 
+from ropewalk.app.data_tools.imports.spool import RowKeys
 from ropewalk.app.state_machine.execution.import_messages import (
     KEYS_MAX,
     REFUSED_MAX,
@@ -45,15 +46,6 @@ _UNKNOWN, _NO, _YES = range(3)
 _CHOICE: Final = "Use --again to import all rows, or --resume to skip those. Nothing was sent."
 
 
-class Keys(Protocol):
-    """The keys of a file's rows within a scope. An unreadable row's is empty."""
-
-    scope: bytes
-
-    def __len__(self) -> int: ...
-    def __getitem__(self, place: int) -> str: ...
-
-
 class Intent(Enum):
     """The user's flag for earlier runs: nothing, `--name`, `--resume` or `--again`."""
 
@@ -65,7 +57,7 @@ class Intent(Enum):
 
 def run_after(
     last: ImportReply,
-    keys_within: Callable[[bytes], Keys],
+    keys_within: Callable[[bytes], RowKeys],
     scope: bytes,
     find: Callable[[list[str]], set[str]],
     intent: Intent,
@@ -93,7 +85,7 @@ class ImportRun:
     `find` returns the keys that the app remembers. `is_done` is 1 at the places of rows that need not be sent.
     """
 
-    def __init__(self, keys: Keys, find: Callable[[list[str]], set[str]]) -> None:
+    def __init__(self, keys: RowKeys, find: Callable[[list[str]], set[str]]) -> None:
         self._keys, self._find, self._places = keys, find, range(len(keys))
         self._record = ImportRecord(rows=len(keys), scope=keys.scope.hex())
         self._samples = array("Q")

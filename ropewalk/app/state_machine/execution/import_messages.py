@@ -57,12 +57,13 @@ class ReadRecord(msgspec.Struct, frozen=True, tag="read"):
 
 
 class SaveRecord(msgspec.Struct, frozen=True, tag="save"):
-    """A request to replace the records under a name and its aliases."""
+    """A request to replace the records under a name and its aliases, unless another run has begun `after_ns`."""
 
     command: str
     name: str
     record: ImportRecord
     aliases: _Aliases = []
+    after_ns: int | None = None
 
 
 class FindImported(msgspec.Struct, frozen=True, tag="find"):

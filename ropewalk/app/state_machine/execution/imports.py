@@ -63,9 +63,13 @@ def run_import(code: Registry, transaction: Transaction, json: bytes, _: bool) -
                 _describe_tables(reading, command, reply)
         case SaveRecord():
             key, request.record.time_ns = _RECORDS + request.name.encode(), transaction.time_ns
+            if request.after_ns is not None:
+                own, *others = (_time_of(store.get(each)) for each in (key, *_alias_keys(request)[:1]))
+                if any(each not in (0, request.after_ns, own) for each in others):
+                    raise Refuse("import_running", "Another import of this file has just begun. Nothing was sent.")
             for start in key, _RECORDS:
                 for other, stored in store.page(start, _RECORDS + END, limit=_SWEPT_RECORDS):
-                    if _RECORD.decode(stored).time_ns + _KEEP_NS < transaction.time_ns:
+                    if _time_of(stored) + _KEEP_NS < transaction.time_ns:
                         store.update({other: b""})
             for each in key, *_alias_keys(request):
                 record = (
@@ -78,6 +82,10 @@ def run_import(code: Registry, transaction: Transaction, json: bytes, _: bool) -
             for table in transaction.tables.values():
                 check_new_references(transaction, table)
     return msgspec.json.encode(reply)
+
+
+def _time_of(stored: bytes | None) -> int:
+    return _RECORD.decode(stored).time_ns if stored else 0
 
 
 def _alias_keys(request: ReadRecord | SaveRecord) -> list[bytes]:

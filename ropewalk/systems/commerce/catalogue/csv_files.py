@@ -16,9 +16,11 @@ from ropewalk.text import CsvTable, UnreadableText, decode_blocks, split_lines
 _BLOCK_BYTES: Final = 262_144
 
 
-def lines_of(file: IO[bytes], encoding: str | None = None, *, option: str = "charset=") -> Iterator[str]:
-    """Yield a file's lines. Raises Problem (400), which names the `option` for the encoding, if it is not text."""
-    texts = decode_blocks(iter(partial(file.read, _BLOCK_BYTES), b""), encoding, option=option)
+def lines_of(file: IO[bytes], encoding: str | None = None) -> Iterator[str]:
+    """Yield a file's lines. Raises Problem (400) if it is not text."""
+    texts = decode_blocks(
+        iter(partial(file.read, _BLOCK_BYTES), b""), encoding, option="--encoding cp1252, or over HTTP charset="
+    )
     try:
         # Macs write some letters as two characters, and a handle must be the same wherever it was typed.
         yield from map(partial(normalize, "NFC"), split_lines(texts, chars_max=LINE_BYTES_MAX))

@@ -76,22 +76,13 @@ class Imported(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 async def import_file(
-    node: ServiceHandle,
-    file: IO[bytes],
-    terms: CallOptions,
-    *,
-    dry_run: bool = False,
-    encoding: str | None = None,
-    option: str = "charset=",
+    node: ServiceHandle, file: IO[bytes], terms: CallOptions, *, dry_run: bool = False, encoding: str | None = None
 ) -> Reply:
     """Import a product CSV into the shop that `node` runs. With `dry_run`, only return what that would do.
 
-    `option` is how the caller names an `encoding`.
     Raises Problem (400) if it is not a product CSV, and OutcomeUnknown if only a part was written.
     """
-    reading = Reading(
-        lines_of(file, encoding, option=option), decimals_of(await currency_of(node, deadline_s=terms.left_s))
-    )
+    reading = Reading(lines_of(file, encoding), decimals_of(await currency_of(node, deadline_s=terms.left_s)))
     writing = _Writing(node, reading, BulkWriter(terms, dry_run=dry_run))
     with SpooledTemporaryFile(_PIECE_BYTES) as spool:
         sizes: list[int] = []
@@ -141,9 +132,7 @@ async def import_once(node: ServiceHandle, file: IO[bytes], encoding: str | None
     if (await shop.ask(GetFile())).value == [found]:
         return None
     file.seek(0)
-    imported = await import_file(
-        node, file, CallOptions(deadline_s=DEADLINE_MAX_S), encoding=encoding, option="--encoding "
-    )
+    imported = await import_file(node, file, CallOptions(deadline_s=DEADLINE_MAX_S), encoding=encoding)
     await shop.call(NoteFile(found))
     return cast(Imported, imported.value)
 

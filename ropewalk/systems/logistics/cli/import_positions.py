@@ -27,7 +27,6 @@ from ropewalk.cli import (
     read_chunks,
     read_error,
     read_text,
-    rereadable,
     say,
     with_client,
     zone_named,
@@ -99,9 +98,9 @@ def import_(
 
 def _import(client: CommandClient, file: Path, encoding: str | None, defaults: Defaults) -> Json:
     total = Counter(dict.fromkeys(_COUNTS, 0))
-    with rereadable(file) as source, TemporaryFile() as spool:
-        encoding = encoding or xml_encoding(next(read_chunks(source), b""))
-        lines, are_own = lines_in(lambda: split_lines(read_text(source, encoding)), defaults)
+    with TemporaryFile() as spool:
+        encoding = encoding or xml_encoding(next(read_chunks(file), b""))
+        lines, are_own = lines_in(lambda: split_lines(read_text(file, encoding)), defaults)
         # The whole file is read before its first part is sent.
         spool.writelines(lines)
         spool.seek(0)
