@@ -267,6 +267,9 @@ async def _fetch(console: Console, hospital: _Hospital, clinic: _Hospital) -> in
 async def _leave_conflict(demo: LiveDemo, sites: Sequence[_Hospital]) -> None:
     """Cause another conflict, for the viewer to resolve."""
     one, two, three = sites
+    # A browser names no caller, so any denial would apply to the viewer.
+    await one.write(_DENIAL | {"status": "inactive"})
+    demo.record("Rosa withdraws her denial of the clinic.")
     await _link(one, two, three, is_open=False)
     await one.write(_ADMISSION | {"status": "finished"})
     await two.write(_ADMISSION | {"status": "onleave"})

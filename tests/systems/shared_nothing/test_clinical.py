@@ -4,7 +4,7 @@ import re
 from contextlib import ExitStack
 
 from tests import patient_httpx as httpx
-from tests.systems.clinical.sites import consent, observation, patient
+from tests.systems.clinical.sites import CLERK, consent, observation, patient
 from tests.systems.shared_nothing.machines import HOSTS, Machine, Server, through_replacements
 
 NAMES = ("north", "south", "west")
@@ -48,7 +48,7 @@ def test_clinical_survives_the_replacement_of_every_machine(tmp_path):
         site.get("/fhir/Patient", headers=STRONG)
         assert incomplete(site) == (1, [*NAMES[: sites.index(site) + 1]])
 
-    with httpx.Client() as http, ExitStack() as stack:
+    with httpx.Client(headers=CLERK) as http, ExitStack() as stack:
         operator = Machine(tmp_path / "operator")
         known, *keys = re.findall("^ROPEWALK_[A-Z_]+=(.*)", operator.run("sites", "keys", *NAMES), re.MULTILINE)
         sites = [Server(tmp_path / name, host, http) for name, host in zip(NAMES, HOSTS, strict=True)]
