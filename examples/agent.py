@@ -95,7 +95,7 @@ def post_reply(user: str, text: str) -> None:
     accounts[user].last_reply = text
 
 
-@app.workflow(queued=["message"], reuse="new", strict=True, needs="operate")
+@app.workflow(queued=["message"], reuse="new", needs="operate")
 async def chat(flow: Flow, user: str, history: list[str]) -> None:
     """Take one turn. Cancelling it refunds only that turn, since earlier runs are never undone."""
     text = await flow.wait("message", timeout_s=timedelta(days=1), type=str)

@@ -199,10 +199,9 @@ def test_a_run_that_is_cancelled_after_a_killed_attempt_undoes_it(has_committed)
     assert run_virtual(main()) == ("cancelled", 0)
 
 
-@pytest.mark.parametrize("strict", [False, True])
 @pytest.mark.parametrize("form", ["direct", "job", "job after a direct attempt"])
-def test_a_removed_undo_is_noticed(form, strict, caplog):
-    old, new = (billing(has_undo=each, waits=True, strict=strict) for each in (True, False))
+def test_a_removed_undo_is_noticed(form, caplog):
+    old, new = (billing(has_undo=each, waits=True) for each in (True, False))
     engine = MemoryEngine()
 
     async def main():
@@ -217,14 +216,14 @@ def test_a_removed_undo_is_noticed(form, strict, caplog):
             assert (await old.total.call(), len(await command_jobs(node))) == (5, form != "direct")
         async with opened(new, engine) as node:
             await client.cancel(node, run.id, who="ada")
-            with pytest.raises(Failed if strict else Refuse):
+            with pytest.raises(Failed):
                 await new.collect.run_with_id(run.id).result()
 
     run_virtual(main())
-    assert ("charge began with an undo" if strict else "without the undo of its step charge") in caplog.text
+    assert "charge began with an undo" in caplog.text
 
 
-def test_a_step_that_has_become_an_ordinary_job_needs_its_undo_without_strict():
+def test_a_step_that_has_become_an_ordinary_job_needs_its_undo():
     async def charge(): ...
 
     async def collect(flow, _):

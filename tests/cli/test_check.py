@@ -21,10 +21,7 @@ from ropewalk import App, Flow
 
 app = App("shop")
 
-@app.workflow(strict=True)
-async def pack(flow: Flow) -> None: ...
-
-@app.workflow({strict})
+@app.workflow
 async def ship(flow: Flow) -> None: ...
 """
 
@@ -34,29 +31,28 @@ def ids(done):
 
 
 def test_an_open_app_in_memory_fails_until_each_finding_is_ignored(tmp_path):
-    (tmp_path / "shop.py").write_text(APP.format(strict=""))
+    (tmp_path / "shop.py").write_text(APP)
     expected = [
         "memory_engine",
         "no_access",
         "no_archive",
-        "workflow_not_strict",
         "no_liveness_timeout",
     ]
     with running("serve", "shop:app", folder=tmp_path) as server:
         done = ropewalk("check", "--url", server.url, "--json")
         assert (done.returncode, ids(done)) == (1, expected), done.stderr
-        ignoring = [f"--ignore={each}" for each in expected if each != "workflow_not_strict"]
+        ignoring = [f"--ignore={each}" for each in expected if each != "memory_engine"]
         done = ropewalk("check", "--url", server.url, *ignoring)
         problem, danger, remedy, _, summary = done.stdout.splitlines()
-        assert problem == "workflow_not_strict: These workflows of shop are not strict: ship."
+        assert problem == "memory_engine: The data is only in memory."
         assert (danger.split()[0], remedy.split()[0]) == ("Danger:", "Remedy:")
-        assert (done.returncode, summary) == (1, "Findings: 1. Ignored: 4. Nodes checked: 1.")
-        assert ropewalk("check", "--url", server.url, *ignoring, "--ignore=workflow_not_strict").returncode == 0
+        assert (done.returncode, summary) == (1, "Findings: 1. Ignored: 3. Nodes checked: 1.")
+        assert ropewalk("check", "--url", server.url, *ignoring, "--ignore=memory_engine").returncode == 0
         assert ropewalk("check", "--url", f"{server.url}/wrong").returncode == 69
 
 
 def test_the_remedies_remove_the_findings_on_several_workers(tmp_path, monkeypatch):
-    (tmp_path / "shop.py").write_text(APP.format(strict="strict=True"))
+    (tmp_path / "shop.py").write_text(APP)
     access = access_folder(tmp_path / "access")
     options = "--engine sqlite:data --access access/node --archive archive --liveness-timeout 600"
     with running("serve", "shop:app", *options.split(), "--partitions=2", "--workers=2", folder=tmp_path) as server:

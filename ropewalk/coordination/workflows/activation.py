@@ -77,11 +77,11 @@ from ropewalk.coordination.workflows.replay import (
 )
 from ropewalk.coordination.workflows.state import (
     BEGUN_DIRECTLY,
-    HAS_SKIPPABLE_UNDO,
     HAS_UNDO,
     INTERRUPTED,
     JSON,
     SLOTS,
+    WITH_UNDO,
     Arrival,
     Entry,
     State,
@@ -92,10 +92,9 @@ from ropewalk.coordination.workflows.state import (
 )
 from ropewalk.coordination.workflows.step_executor import StepExecutor, is_cancelling
 from ropewalk.core.codec import decode_value, encode_value
-from ropewalk.errors import Failed, NotAccepted, Rejected, described, sentence
+from ropewalk.errors import Failed, NotAccepted, Rejected, described
 from ropewalk.host.tasks import Tasks, is_set_within, open_tasks
 from ropewalk.observability.sentry_scopes import attempt_scope
-from ropewalk.observability.tracebacks import frame_of, origin_of
 from ropewalk.observability.traces import LOCAL_ONLY, child_span, continued
 from ropewalk.runtime.handles import ServiceHandle
 
@@ -728,7 +727,7 @@ class _Run:
 
     def _delegate(self, ask: StepRequest, target: Enqueue | Child) -> None:
         note = partial(self._note, step=ask.name, then=self._leave, digest=ask.digest, sticks=self._workflow.sticks)
-        undo_mark = "" if cast(Do, ask.what).undo is None else HAS_SKIPPABLE_UNDO
+        undo_mark = "" if cast(Do, ask.what).undo is None else WITH_UNDO
         if self._replay.misfit or ask.is_cancelled:
             self._leave()
         elif not self._may_try():
@@ -1004,23 +1003,8 @@ class _Run:
         else:
             meter.returned += 1
 
-    def _warn_of_mistake(self, mistake: Rejected) -> None:
-        """Log that invalid arguments undo the run, and list that in the console. It raises no alert."""
-        meter = self._workflow.meters.of("workflow", self._workflow.name)
-        meter.record(mistake, "", affected=self._id)
-        _, entry = origin_of(mistake, meter.roots)
-        LOG.warning(
-            "The workflow run %s is compensated, because %s didn't catch %s "
-            "To keep such a run for a retry, declare @app.workflow(strict=True).",
-            self._id,
-            self._workflow.name if entry is None else frame_of(entry, is_own=False).location,
-            sentence(text_of(mistake)[:WORDS_CHARS_MAX]),
-        )
-
     async def _undo(self, why: str) -> None:
         if not self._is_turned_back:
-            if self._replay.mistake and not self._replay.cancelled:
-                self._warn_of_mistake(self._replay.mistake)
             await self._noted(What.COMPENSATING, value=self._keys_mark, why=why)
         await self._until_steps_end()
         for ask in list(self._replay.to_undo()):
@@ -1029,14 +1013,6 @@ class _Run:
                 await self._be_stuck(ask.lost_undo, ask.name)
                 return
             if not isinstance(what, Do) or what.undo is None:
-                if kind := self._replay.skippable_undos.get(ask.name):
-                    LOG.warning(
-                        "The workflow run %s is compensated without the undo of its %s %s, which the code no "
-                        "longer has. Reverse its effects by hand.",
-                        self._id,
-                        kind,
-                        ask.name,
-                    )
                 continue
             if ask.name in self._replay.changed_steps and not self._replay.accepts_changed_undos:
                 advice = "If they are right, use `ropewalk workflow retry --accept`."

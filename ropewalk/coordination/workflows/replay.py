@@ -39,12 +39,12 @@ from ropewalk.coordination.workflows.signal_queues import SignalQueues
 from ropewalk.coordination.workflows.state import (
     ACCEPTED,
     BEGUN_DIRECTLY,
-    HAS_SKIPPABLE_UNDO,
     HAS_UNDO,
     INTERRUPTED,
     JSON,
     PAUSE_ENDED,
     TRIES_USED,
+    WITH_UNDO,
     Arrival,
     Entry,
     RunTerms,
@@ -108,10 +108,6 @@ class Workflow(msgspec.Struct, frozen=True):
     """Counts runs and steps, and logs their exceptions."""
     reports_retries: bool = False
     """True if operators see its runs as `retrying`."""
-    is_mistake: Callable[[Rejected], bool] = lambda _: False
-    """Tells a refusal of invalid arguments from a business decision."""
-    is_strict: bool = False
-    """True if such a refusal, or a removed one of the `skippable_undos`, makes the run stuck. Else it is logged."""
     drops_unread: bool = False
     """True if a continuation makes incidents of the unread signals whose names are not queued."""
     compare_inputs: Comparison = lambda *_: False
@@ -232,7 +228,10 @@ class StepRequest:
     def lost_undo(self) -> str:
         """A message if the step began with an undo that the code no longer has, else an empty string."""
         if self.had_undo and isinstance(self.what, Do) and self.what.undo is None:
-            return f"Step {self.name} began with an undo, but has none here. Restore it, or give it an empty one."
+            return (
+                f"Step {self.name} began with an undo, but has none here. Restore it, or skip it with "
+                "`ropewalk workflow retry --accept`."
+            )
         return ""
 
 
@@ -257,10 +256,10 @@ class Replay:
         """The argument of `continue_as_new`. From that call on, signals are left to the next run."""
         self.refusal: str | None = None
         self.stored_refusal = b""
+        self.mistakes: list[Rejected] = []
+        """The refusals that the function has got for a mistake in code, and not as a business decision."""
         self.mistake: Rejected | None = None
-        """The error behind the `refusal`, if it is about invalid arguments."""
-        self.skippable_undos: dict[str, str] = {}
-        """The steps that began with an undo which only a strict run insists on, each as a "child" or a "step"."""
+        """The error behind the `refusal`, if it is one of those."""
         self.failures: dict[tuple[str, bool], Failures] = {}
         self.undoing: set[str] = set()
         self.serial = 0
@@ -359,8 +358,6 @@ class Replay:
                 if ask := self._found(entry):
                     ask.begun, ask.has_begun_directly = entry.number, entry.why == BEGUN_DIRECTLY
                     ask.had_undo = entry.what is What.BEGUN
-                    if ask.has_begun_directly:
-                        self._mark_skippable(ask, "step")
                     # An answer may come early. It is none to a step, or a sleep, that has the same name.
                     if entry.what is What.WAITING and (early := self._early.pop(entry.step, None)):
                         self._resolve(ask, early)
@@ -378,9 +375,8 @@ class Replay:
                 if ask := self._found(entry):
                     ask.begun, ask.is_delegated = ask.begun or entry.number, True
                     self.serial += ask.has_failed_job
-                    ask.had_undo = entry.what is What.ENQUEUED and entry.value == HAS_UNDO
-                    if not ask.had_undo and (entry.why == HAS_SKIPPABLE_UNDO or ask.has_begun_directly):
-                        self._mark_skippable(ask, "child" if entry.what is What.CHILD_STARTED else "step")
+                    is_job_with_undo = entry.what is What.ENQUEUED and entry.value == HAS_UNDO
+                    ask.had_undo = is_job_with_undo or entry.why == WITH_UNDO or ask.has_begun_directly
             case What.ATTEMPT_FAILED | What.UNDO_FAILED:
                 key = entry.step, entry.what is What.UNDO_FAILED
                 if entry.what is What.ATTEMPT_FAILED:
@@ -401,6 +397,8 @@ class Replay:
                 if entry.value == ACCEPTED:
                     self._dropped.clear()
                     self.accepts_changed_undos = self._is_compensating
+                    if self._is_compensating:
+                        self._skip_lost_undo()
             case What.STEP_CANCELLED:
                 self.newly_cancelled.pop(entry.step, None)
                 self._exhausted.clear()
@@ -426,10 +424,10 @@ class Replay:
                 return
         self._go_on()
 
-    def _mark_skippable(self, ask: StepRequest, kind: str) -> None:
-        """Record the undo of a child or an internal command. Released code may have removed it on purpose."""
-        self.skippable_undos[ask.name] = kind
-        ask.had_undo = self._workflow.is_strict
+    def _skip_lost_undo(self) -> None:
+        """Skip the next undo if the code no longer has it. An operator has seen only that one."""
+        if ask := next((each for each in self.to_undo() if each.had_undo or cast(Do, each.what).undo), None):
+            ask.had_undo = False
 
     def _deliver(self, signals: SignalQueues, name: str) -> None:
         """Give the next queued signal of a name to the oldest open wait, if there are both."""
@@ -474,8 +472,8 @@ class Replay:
             self._go_on()
 
     def check_refusal(self) -> None:
-        """Fail if invalid arguments would undo a strict run. A later entry may have cancelled it, or begun that."""
-        if self.mistake and self._workflow.is_strict and not (self.misfit or self.cancelled or self._is_compensating):
+        """Fail if a mistake in code would undo the run. A later entry may have cancelled it, or begun that."""
+        if self.mistake and not (self.misfit or self.cancelled or self._is_compensating):
             self.is_cancellable = True
             self._fail(f"The function didn't catch {text_of(self.mistake)}")
 
@@ -537,6 +535,7 @@ class Replay:
         self.close()
         self.asked, self.new, self._main, self._unchecked = {}, [], None, None
         self.newly_cancelled, self._exhausted, self._cause = {}, {}, None
+        self.mistakes = []
 
     def racing_names(self) -> set[str]:
         """Return the names of the waits that are about to begin, if there are several."""
@@ -827,7 +826,7 @@ class Replay:
         elif all(isinstance(each, Rejected) for each in leaves):
             self.refusal = "; ".join(dict.fromkeys(map(text_of, leaves)))[:WORDS_CHARS_MAX]
             self.error = leaves[0]
-            self.mistake = next(filter(self._workflow.is_mistake, cast("list[Rejected]", leaves)), None)
+            self.mistake = next((each for each in self.mistakes if each in leaves), None)
             self.stored_refusal = self._workflow.stored_refusal(cast(Rejected, leaves[0]))
             self._cause = leaves[0] if all(isinstance(each, GaveUp) for each in leaves) else None
             self.is_over = True

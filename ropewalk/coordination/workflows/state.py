@@ -385,7 +385,7 @@ JSON: Final = b"\xc1"
 HAS_UNDO: Final = JSON + b'{"has_undo":true}'
 """The value of an ENQUEUED entry whose step has an undo, and may take effect in an attempt that fails."""
 
-HAS_SKIPPABLE_UNDO: Final = "has_undo"
+WITH_UNDO: Final = "has_undo"
 """The `why` of a CHILD_STARTED entry, or a deduplicated job's ENQUEUED entry, whose step has an undo."""
 
 BEGUN_DIRECTLY: Final = "direct"

@@ -17,7 +17,7 @@ from ropewalk import App, Flow, Refuse
 from ropewalk.app import Migration
 from ropewalk.app.callables.calls.functions import Options
 from ropewalk.app.database.evolution.stamps import decoded, undeclared
-from ropewalk.errors import NotAccepted, Rejected
+from ropewalk.errors import Failed, NotAccepted, Rejected
 from tests.app.database.evolution.test_matrix import (
     CENTS,
     HOUR,
@@ -250,9 +250,8 @@ def test_another_class_of_the_same_name_is_read_as_its_json_says():
     with app.test() as test:
         test.receive(app, "sold", "ada", sent := other(id=1, code="042", comment="hi"))
         ask.start_sync().answer_sync("fee", sent)
-        (run := ask.start_sync()).answer_sync("fee", other(id=1, code="none", comment=""))
-        with pytest.raises(Refuse, match="invalid_answer"):
-            run.result_sync()
+        with pytest.raises(Failed, match="invalid_answer"):
+            ask.start_sync().answer_sync("fee", other(id=1, code="none", comment=""))
     assert seen == [own(id=1, code=42)] * 2
 
 

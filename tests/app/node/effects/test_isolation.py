@@ -37,7 +37,7 @@ def stuck_beside_another_run(place):
     async def bystander(flow: Flow) -> None:
         await flow.do(translate)
 
-    @app.workflow(strict=True)
+    @app.workflow
     async def faulty(flow: Flow) -> None:
         await flow.sleep(1)
         text = "x" * 2 * VALUE_BYTES_MAX

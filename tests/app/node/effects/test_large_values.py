@@ -138,12 +138,11 @@ def test_a_steps_result_has_the_limit(kind):
 
 
 @pytest.mark.parametrize("kind", ["job", "internal", "child"])
-@pytest.mark.parametrize("strict", [False, True])
-def test_a_steps_arguments_have_the_limit_and_their_refusal_is_never_silent(kind, strict, caplog):
-    lib = library(strict=strict)
+def test_a_steps_arguments_have_the_limit_and_their_refusal_is_never_silent(kind, caplog):
+    lib = library()
     with lib.app.test():
         assert lib.measure.call_sync(kind, FITS) == FITS
-        with pytest.raises(Failed if strict else Refuse, match="too_large"):
+        with pytest.raises(Failed, match="too_large"):
             lib.measure.call_sync(kind, VALUE_BYTES_MAX)
     assert f"too_large: The input of {kind}_size has 1000" in caplog.text
 

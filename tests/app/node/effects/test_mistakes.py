@@ -1,15 +1,29 @@
-"""A mistake in a workflow's code never undoes a run in silence, and with `strict` doesn't undo it at all."""
+"""A mistake in a workflow's code never undoes a run, but leaves it stuck."""
 
 import asyncio
-import re
+from dataclasses import dataclass
 from types import SimpleNamespace
+from typing import Annotated
 
+import msgspec
+import pydantic
 import pytest
 
 from ropewalk import App, Flow, Refuse
-from ropewalk.app import AppUsageError
 from ropewalk.coordination.workflows.state import State, What
+from ropewalk.errors import Failed
 from tests.app.node.effects.journals import operate, settle, view
+
+
+@dataclass
+class Room:
+    id: int
+    guests: Annotated[int, msgspec.Meta(le=2)] = 0
+
+
+class Suite(pydantic.BaseModel):
+    id: int
+    guests: Annotated[int, pydantic.Field(le=2)] = 0
 
 
 def hotel(body, **options):
@@ -28,6 +42,16 @@ def hotel(body, **options):
     @app.command(internal=True)
     def count() -> None:
         pass
+
+    rooms, suites = app.table(Room), app.table(Suite)
+
+    @app.command(internal=True)
+    def internal() -> None:
+        h.work()
+
+    @app.command
+    def public() -> None:
+        h.work()
 
     @app.workflow
     async def deposit(flow: Flow) -> None:
@@ -53,24 +77,66 @@ async def booked(flow, h):
     await flow.do(h.book, *h.arguments)
 
 
-@pytest.mark.parametrize("code", ["invalid_argument", "too_large"])
-def test_a_compensation_for_refused_arguments_is_logged_and_listed_but_not_counted_as_a_failure(caplog, code):
-    h = hotel(booked)
-    if code == "too_large":
-        h.arguments = 1, "x" * 2_000_000
+def refuse(*fields):
+    raise Refuse(*fields)
+
+
+@pytest.mark.parametrize("command", ["internal", "public"])
+@pytest.mark.parametrize(
+    ("work", "state"),
+    [
+        (lambda h: h.rooms.add(Room(1, 1.5)), State.STUCK),
+        (lambda h: h.suites.add(Suite(id=1, guests=1.5)), State.STUCK),
+        (lambda h: h.rooms.add(Room(1, 3)), State.COMPENSATED),
+        (lambda h: h.suites.add(Suite(id=1, guests=3)), State.COMPENSATED),
+        (lambda h: h.rooms[float("nan")], State.STUCK),
+        (lambda h: h.rooms[1], State.COMPENSATED),
+        (lambda _: refuse("too_large"), State.COMPENSATED),
+    ],
+)
+def test_only_a_business_refusal_of_a_command_undoes_the_run(command, work, state):
+    async def stored(flow, h):
+        await flow.do(h.charge, undo=h.refund)
+        await flow.do(getattr(h, command))
+
+    h = hotel(stored)
+    h.work = lambda: work(h)
+    with h.app.test() as test:
+        assert view(test, started(h, test)).summary.state is state
+    assert ("refund" in h.effects) == (state is State.COMPENSATED)
+
+
+@pytest.mark.parametrize("is_step", [False, True])
+def test_the_apps_own_refusal_undoes_the_run_whatever_its_code(is_step):
+    async def weigh() -> None:
+        refuse("too_large", "The trunk doesn't fit.", 413)
+
+    async def weighed(flow, h):
+        await flow.do(h.charge, undo=h.refund)
+        await (flow.do(weigh) if is_step else weigh())
+
+    h = hotel(weighed)
+    with h.app.test() as test:
+        started(h, test)
+    assert h.effects == ["charge", "refund"]
+
+
+def test_an_answer_of_the_wrong_type_undoes_nothing():
+    async def approved(flow, h):
+        await flow.do(h.charge, undo=h.refund)
+        await flow.wait("approve", timeout_s=10**6, type=bool)
+
+    h = hotel(approved)
     with h.app.test() as test:
         id_ = started(h, test)
-        [group] = h.app.code.meters.errors.values()
-        assert h.app.code.meters.of("workflow", "stay").raised == 0
-    assert (h.effects, group.affected) == (["charge", "refund"], [id_])
-    assert re.search(
-        rf"is compensated, because test_mistakes.py, line \d+, in booked didn't catch {code}", caplog.text
-    )
+        with pytest.raises(Failed, match="invalid_answer"):
+            h.stay.run_with_id(id_).answer_sync("approve", "yes")
+        assert (view(test, id_).summary.state, h.effects) == (State.STUCK, ["charge"])
 
 
 @pytest.mark.parametrize(("action", "effect"), [(What.RETRIED, "book"), (What.CANCELLED, "refund")])
-def test_a_strict_run_waits_for_an_operator(action, effect):
-    h = hotel(booked, strict=True)
+def test_a_run_with_a_mistake_waits_for_an_operator(action, effect):
+    h = hotel(booked)
     with h.app.test() as test:
         id_ = started(h, test)
         assert (view(test, id_).summary.state, h.effects) == (State.STUCK, ["charge"])
@@ -86,7 +152,7 @@ def test_a_retry_runs_the_steps_beside_the_refused_one():
             tasks.create_task(flow.do(h.charge, undo=h.refund))
             tasks.create_task(flow.do(h.book, *h.arguments))
 
-    h = hotel(parallel, strict=True)
+    h = hotel(parallel)
     with h.app.test() as test:
         id_ = started(h, test)
         h.arguments = (2,)
@@ -94,32 +160,35 @@ def test_a_retry_runs_the_steps_beside_the_refused_one():
         assert (view(test, id_).summary.state, sorted(h.effects)) == (State.COMPLETED, ["book", "charge"])
 
 
-def test_a_strict_run_can_catch_the_refusal_and_raise_its_own(caplog):
+def test_a_run_can_catch_the_refusal_and_raise_its_own(caplog):
     async def catching(flow, h):
         try:
             await booked(flow, h)
         except Refuse as refusal:
             raise Refuse("no_room") from refusal
 
-    h = hotel(catching, strict=True)
+    h = hotel(catching)
     with h.app.test() as test:
         started(h, test)
     assert (h.effects, caplog.text) == (["charge", "refund"], "")
 
 
-@pytest.mark.parametrize(("strict", "state"), [(False, State.COMPENSATED), (True, State.STUCK)])
-def test_the_removed_undo_of_a_child_is_noticed(caplog, strict, state):
-    async def with_child(flow, h):
-        await flow.do(h.deposit, undo=h.undo)
+def test_each_removed_undo_of_a_child_is_skipped_only_once_it_is_accepted():
+    async def with_children(flow, h):
+        await flow.do(h.charge, undo=h.refund)
+        await flow.do(h.deposit, undo=h.undo, key="1")
+        await flow.do(h.deposit, undo=h.undo, key="2")
         await flow.wait("arrival", timeout_s=86_400)
 
-    h = hotel(with_child, strict=strict)
+    h = hotel(with_children)
     with h.app.test() as test:
         id_ = started(h, test)
         h.undo = None
         operate(test, id_, What.CANCELLED)
-        assert view(test, id_).summary.state is state
-    assert ("deposit began with an undo" if strict else "without the undo of its child deposit") in caplog.text
+        for step in "deposit/2", "deposit/1":
+            assert f"{step} began with an undo" in view(test, id_).summary.stuck
+            operate(test, id_, What.RETRIED, accepts=True)
+        assert (view(test, id_).summary.state, h.effects.count("refund")) == (State.COMPENSATED, 1)
 
 
 @pytest.mark.parametrize(("options", "warnings"), [({}, 0), ({"tries": 1}, 1)])
@@ -131,8 +200,3 @@ def test_tries_for_an_internal_command_get_a_warning(caplog, options, warnings):
     with h.app.test() as test:
         started(h, test)
     assert caplog.text.count("which the internal command count ignores") == warnings
-
-
-def test_strict_is_a_boolean():
-    with pytest.raises(AppUsageError, match="strict='no'"):
-        hotel(booked, strict="no")
