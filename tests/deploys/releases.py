@@ -114,12 +114,13 @@ class Release:
         indexed = next((each.name for each in self.fields if each.identity == self.indexed), "visits")
         tags = "".join(f"\n    {each.name}: int = {each.default}" for each in self.tags)
         text = f"""
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
 from enum import Enum
 from msgspec import Struct
 from pydantic import BaseModel
-from ropewalk import App, Flow
+from ropewalk import App, Flow, Refuse
 from ropewalk.app import Migration
 
 def more_amount(amount: int):
@@ -173,7 +174,20 @@ def remove(id: int) -> None:
     del orders[id]
 
 @app.command
+def spoil(order: Order) -> None:
+    order.visits += 7
+    order.price.amount += 7
+    orders.put(order)
+    del orders[order.id]
+    cards.put(Card(id=order.id, uses=-1))
+    raise Refuse("nested")
+
+@app.command
 def visit(home: int, id: int) -> Order:
+    if home % 2:
+        order = orders[id]
+        with suppress(Refuse):
+            spoil(order)
     orders[id].visits += {self.unit}
     return orders[id]
 

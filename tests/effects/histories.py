@@ -47,6 +47,29 @@ LARGE_VALUES = (
 )
 """In every fifth seed, a step's result, the arguments of a step and its undo, and an answer are large."""
 
+NESTED_REFUSALS = (
+    ("import asyncio\n", "import asyncio\nimport contextlib\n"),
+    (
+        "@app.command\ndef place(",
+        """@app.command(internal=True)
+def sabotage(id: str) -> None:
+    close(id)
+    fulfil.cancel(id)
+    fulfil.using(key=f"ghost {id}").enqueue(id)
+    fulfil.answer(id, "approve", False)
+    raise Refuse("nested")
+
+
+@app.command
+def place(""",
+    ),
+    (
+        "\n    fulfil.using(key=id).enqueue(",
+        "\n    with contextlib.suppress(Refuse):\n        sabotage(id)\n    fulfil.using(key=id).enqueue(",
+    ),
+)
+"""In half of the seeds, placing an order first calls a command that would spoil it, and catches its refusal."""
+
 
 def sources(edits):
     """Return the guide's two versions of its app."""
@@ -72,6 +95,8 @@ class OrderHistory:
             edits += [(f"async def {each}(", f"@app.job(tries={tries})\nasync def {each}(") for each in jobs]
         if seed % 5 == 4:
             edits = [*edits, *LARGE_VALUES]
+        if seed % 4 in (1, 2):
+            edits = [*edits, *NESTED_REFUSALS]
         self.sources, self.provider = sources(edits), Provider(self.random, self.note, self.require)
         self.orders, self.placed, self.version = [], 0, 1
         self.trace, self.violations, self.totals = [str(edits)], [], Counter()

@@ -1,9 +1,11 @@
 """Small apps that mix features at random, each in two releases that give the same answers.
 
 Every function takes a list of steps, such as "put 1 4 2": an operation, a table, a key and a value. A step that
-enqueues or publishes is followed by the step that its timer or its subscriber takes.
+enqueues or publishes is followed by the step that its timer or its subscriber takes. So is "attempt", which takes
+that step in a nested command that then refuses. The model of an app makes no such call.
 """
 
+from contextlib import suppress
 from dataclasses import dataclass, field, make_dataclass
 from datetime import datetime, timedelta
 from itertools import islice
@@ -12,6 +14,7 @@ from typing import Any
 from uuid import uuid4
 
 from ropewalk import App, Refuse
+from ropewalk.app.database.transactions.transaction import current
 
 NAME = "generated"
 VALUES = 4
@@ -118,7 +121,7 @@ def _can_expire(tables: list[TableShape], number: int | None) -> bool:
     return number is not None and (tables[number].expires or _can_expire(tables, tables[number].parent))
 
 
-def build(shape: AppShape, *, is_second: bool) -> App:
+def build(shape: AppShape, *, is_second: bool, is_model: bool = False) -> App:
     """Return one release of an app. It subscribes to its own events."""
     app, tables = App(NAME), list[_Operations]()
     for each in shape.tables:
@@ -145,6 +148,17 @@ def build(shape: AppShape, *, is_second: bool) -> App:
     @app.command(partition_by="other" if is_second and shape.changes_home else "home")
     def rehomed(home: int, other: int, steps: list[str]) -> str:
         return take(steps)
+
+    @app.command(internal=True)
+    def refused(home: int, steps: list[str]) -> None:
+        if is_model:
+            # No other timer gets the id of an undone one.
+            current("").enqueued += 1
+        else:
+            hinted.enqueue(home, steps)
+            app.publish("changed", "refused", ("", steps[0]))
+            take(steps)
+        raise Refuse("nested")
 
     @app.query
     def look(home: int, steps: list[str]) -> str:
@@ -279,6 +293,12 @@ class _Operations:
     def cancel(self, key: int, value: int) -> None:
         if timer := self._row(key, value).timer:
             self._app.cancel(timer)
+
+    def attempt(self, key: int, _: int, then: str) -> object:
+        held = self.rows.get(self._key(key))
+        with suppress(Refuse):
+            self._app.code.commands["refused"](key, [then])
+        return _shown(held)
 
     # Timers and events.
 

@@ -57,7 +57,8 @@ class GeneratedHistory(RetryingCallers):
         first = apps.build(self.shape, is_second=False)
         super().__init__(first, random.choice(focus.partitions), seed, is_calm=random.random() < 0.5)
         self._second = apps.build(self.shape, is_second=True) if "deploy" in self.incidents else self.app
-        self.serial = SerialRun(self._second.code)
+        self.serial = SerialRun(apps.build(self.shape, is_second="deploy" in self.incidents, is_model=True).code)
+        self._attempts = Random(f"attempts {seed}")
         self.skew_max_ns = random.choice((0, 0, 10**8, 10**9))
         self.copied_per_step, self.swept_per_step = random.choice((7, 40)), random.choice((15, 60))
         self.limits = {
@@ -163,6 +164,10 @@ class GeneratedHistory(RetryingCallers):
         await self._send(name, [self._draw_step(operations) for _ in range(self.random.randint(1, 3))])
 
     async def _send(self, name: str, steps: list[str]) -> None:
+        if name != "look" and (random := self._attempts).random() < 0.3:
+            table, key, other = map(random.randrange, (len(self.shape.tables), self.shape.keys, self.shape.keys))
+            then = f"{random.choice(apps.WRITES)} {table} {other} {random.randrange(apps.VALUES)}"
+            steps.insert(random.randint(0, len(steps)), f"attempt {table} {key} 0 {then}")
         homes = {each: self.random.randrange(self._homes) for each in ("home", "other")[: 1 + (name == "rehomed")]}
         await self.call(self.app.code.functions[name].call_from(msgspec.json.encode({**homes, "steps": steps})))
 

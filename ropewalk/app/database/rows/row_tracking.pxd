@@ -8,3 +8,4 @@ cdef class TrackedRow:
     cdef public tuple snapshot
     cdef public list entries
     cdef public bint is_valid
+    cdef public Py_ssize_t saved_for

@@ -62,6 +62,8 @@ class TrackedRow:
         """The stored value until the row is written, if release 0.3.0 wrote it."""
         self.unknown: dict[str, msgspec.Raw] | None = None
         """The fields that only a later release knows. They end when the row is deleted."""
+        self.saved_for = 0
+        """The number of the latest savepoint that can undo changes to the row."""
 
     def restore_unknown(self, fields: dict[str, msgspec.Raw]) -> None:
         """Write these unknown fields at the commit, even if no other has changed."""
@@ -97,6 +99,11 @@ class ChangeDetector:
         self._recent[tracked] = None
         if tracked in self._held:
             del self._held[tracked], self._fingerprints[tracked]
+
+    def forget(self, tracked: TrackedRow) -> None:
+        """Note that a row is no longer the function's."""
+        self.note_use(tracked)
+        del self._recent[tracked]
 
     def candidates(self) -> list[TrackedRow]:
         """Return the rows that were used, or whose indexed fields may have changed, since `note_flush`."""

@@ -18,5 +18,7 @@ cdef class Overlay:
 cdef class CommandOverlay(Overlay):
     cdef object _empty
     cdef dict _loops
+    cdef public list overwritten
 
+    cpdef put(self, key, value)
     cpdef update(self, writes)

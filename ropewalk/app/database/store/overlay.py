@@ -8,7 +8,7 @@ Checked by: tests/app/test_properties.py
 
 from collections.abc import Iterator, Mapping
 from functools import partial
-from itertools import chain, compress
+from itertools import chain, compress, islice
 from typing import Final, Protocol
 
 from ropewalk.core.lsm.empty_ranges import EmptyRanges
@@ -107,7 +107,8 @@ class Overlay:
 class CommandOverlay(Overlay):
     """The overlay of one command, whose lookups don't slow down with its writes.
 
-    Keys in a range that it reads by pages must be added and deleted with `update`.
+    Keys in a range that it reads by pages must be added and deleted with `update`. Others may be written with `put`.
+    A savepoint can undo both.
     """
 
     def __init__(self, below: Readable) -> None:
@@ -115,6 +116,14 @@ class CommandOverlay(Overlay):
         self._empty: EmptyRanges | None = None
         self._loops: dict[Overlay, tuple[bytes, bytes]] = {}
         """For each running loop: the old values of the keys written ahead of it, and the range that it has left."""
+        self.overwritten: list[tuple[bytes, bytes]] | None = None
+        """The writes that others have replaced, oldest first. It is a list only during a savepoint."""
+
+    def put(self, key: bytes, value: bytes) -> None:
+        """Add a write that no page has to show."""
+        if self.overwritten is not None and key in self.writes:
+            self.overwritten.append((key, self.writes[key]))
+        self.writes[key] = value
 
     def update(self, writes: Mapping[bytes, bytes]) -> None:
         """Add writes."""
@@ -125,7 +134,24 @@ class CommandOverlay(Overlay):
                     undo.writes[key] = self.get(key) or b""
         if self._empty is not None:
             self._empty.note_writes(compress(writes, writes.values()))
+        if self.overwritten is not None:
+            for key in writes:
+                if key in self.writes:
+                    self.overwritten.append((key, self.writes[key]))
         self.writes.update(writes)
+
+    def roll_back(self, written: int, overwritten: int) -> None:
+        """Undo the writes since `writes` and `overwritten` had these lengths."""
+        keys = []
+        while self.overwritten is not None and len(self.overwritten) > overwritten:
+            key, value = self.overwritten.pop()
+            self.writes[key] = value
+            keys.append(key)
+        added = list(islice(reversed(self.writes), len(self.writes) - written))
+        for key in added:
+            self._sorted().remove(key)
+        if self._empty is not None:
+            self._empty.note_writes(keys + added)
 
     def frozen_pages(
         self, start: bytes, stop: bytes, *, first: int, reverse: bool

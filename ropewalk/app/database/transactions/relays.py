@@ -55,7 +55,7 @@ def send_in_order(transaction: Transaction, run_id: str, message: Message) -> No
         if owner == place.partition:
             view.get(key)
         else:
-            transaction.store.writes[key] = b""
+            transaction.store.put(key, b"")
             relay = RELAY_TAG + msgspec.msgpack.encode((message.to, message.command))
             message = Message(log_name(place.service, owner), relay)
     transaction.sent.append(message)

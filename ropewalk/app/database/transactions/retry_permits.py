@@ -58,7 +58,7 @@ class Group(NamedTuple):
 def grant(transaction: Transaction, row_key: bytes, call: Call, marker: bytes, *, is_undelayed: bool) -> FailedCall:
     """Write the permits of a call that has failed in this partition."""
     permit = _call_permit(transaction, row_key)
-    transaction.store.writes[permit] = b"-%016x" % hash_of(call.partition_key)
+    transaction.store.put(permit, b"-%016x" % hash_of(call.partition_key))
     if not marker:
         return FailedCall(call.name, row_key)
     before = _read_group(transaction, marker, is_undelayed=is_undelayed)
@@ -86,7 +86,7 @@ def revoke_call(transaction: Transaction, row_key: bytes) -> bool:
     permit = _call_permit(transaction, row_key)
     if transaction.store.get(permit) is None:
         return False
-    transaction.store.writes[permit] = b""
+    transaction.store.put(permit, b"")
     return True
 
 
@@ -132,4 +132,4 @@ def _write_group(transaction: Transaction, marker: bytes, group: Group) -> None:
     if group.last_serial:
         permit, numbers = marker + _UNDELAYED_SUFFIX, f"{group.size} {group.last_serial}"
     value = f"{group.name.hex()} {numbers}-{hash_of(marker.hex()):016x}"
-    transaction.store.writes[permit] = value.encode() if group.size else b""
+    transaction.store.put(permit, value.encode() if group.size else b"")

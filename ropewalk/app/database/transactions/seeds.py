@@ -90,4 +90,5 @@ def _derived(transaction: Transaction, app: str, name: str, json: bytes) -> byte
     identity = checksum(msgspec.msgpack.encode((seed, transaction.place.service, app, name, json)))
     counts = transaction.seeded_calls = transaction.seeded_calls or {}
     counts[identity] = counts.get(identity, 0) + 1
+    transaction.on_rollback(counts.__setitem__, identity, counts[identity] - 1)
     return checksum(identity, counts[identity].to_bytes(4))

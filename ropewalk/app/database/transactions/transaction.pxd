@@ -1,5 +1,6 @@
 cimport cython
 
+from ropewalk.app.database.rows.object_states cimport states_of
 from ropewalk.app.database.rows.plan cimport PlannedTable, TablePlan
 from ropewalk.app.database.rows.row_tracking cimport TrackedRow
 from ropewalk.app.database.store.key_kernel cimport encode_values
@@ -22,6 +23,8 @@ cdef class Transaction:
     cdef public object pacer
     cdef Py_ssize_t _rows_to_checkpoint, _unchecked_bytes
     cdef public list before_commit
+    cdef list _undo
+    cdef Py_ssize_t _savepoint, _savepoints
 
     @cython.locals(table=PlannedTable)
     cpdef PlannedTable table(self, definition)
@@ -39,6 +42,13 @@ cdef class Transaction:
 
     @cython.locals(plan=TablePlan)
     cpdef put(self, PlannedTable table, TrackedRow tracked, row)
+
+    @cython.locals(
+        store=CommandOverlay, outer=Py_ssize_t, undo=Py_ssize_t, written=Py_ssize_t, overwritten=Py_ssize_t,
+        events=Py_ssize_t, sent=Py_ssize_t, replaced=Py_ssize_t, waiting=Py_ssize_t,
+    )
+    cpdef run_nested(self, function, tuple args, dict kwargs)
+    cdef _save(self, PlannedTable table, TrackedRow tracked)
 
     @cython.locals(tracked=TrackedRow, rows=dict)
     cpdef bint has_row(self, row) except -1

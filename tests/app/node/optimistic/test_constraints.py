@@ -1,12 +1,13 @@
 """Unique indexes, cascading deletes and expiry within one batch have the effects of a serial run."""
 
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from itertools import count
 
 import pytest
 
-from ropewalk import App
+from ropewalk import App, Refuse
 from ropewalk.core.machine import Request
 from tests.app.database.constraints.forum import delay_timers
 from tests.app.node.optimistic.serial_comparison import Batch, Outcome, compare
@@ -71,6 +72,18 @@ def move(ticket: int, seat: str) -> None:
 
 
 @app.command
+def resell(ticket: int, other: int, seat: str) -> None:
+    with suppress(Refuse):
+        exchange(ticket, other, seat)
+
+
+@app.command
+def exchange(ticket: int, other: int, seat: str) -> None:
+    refund(ticket)
+    sell(other, 1, seat)
+
+
+@app.command
 def refund(ticket: int) -> None:
     del tickets[ticket]
 
@@ -121,6 +134,23 @@ def test_a_unique_value_passes_from_row_to_row_within_a_merged_batch():
         call(holder, seat="B"),
     ]
     assert compare(app, sold(), Batch(requests)) == [Outcome([None, None, None, 2, None], is_merged=True)]
+
+
+def test_a_refused_nested_command_leaves_nothing_in_a_batch():
+    requests = [
+        call(sell, ticket=2, show=1, seat="B"),
+        call(resell, ticket=1, other=3, seat="B"),
+        call(holder, seat="A"),
+        call(has_extra, extra=1),
+    ]
+    assert [each.results for each in compare(app, sold(), Batch(requests))] == [[None, None, 1, True]]
+
+
+def test_a_nested_refusal_counts_only_if_its_cause_still_holds():
+    before = [*sold(), call(sell, ticket=2, show=1, seat="B")]
+    requests = [call(resell, ticket=1, other=3, seat="B"), call(holder, seat="B")]
+    batch = Batch(requests, meanwhile=[call(move, ticket=2, seat="C")])
+    assert compare(app, before, batch) == [Outcome([None, 3], is_merged=False)]
 
 
 def test_a_batch_does_not_get_a_unique_value_that_was_taken_meanwhile():
