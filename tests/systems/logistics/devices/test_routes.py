@@ -5,7 +5,7 @@ from http import HTTPStatus
 
 import pytest
 
-from ropewalk.systems.logistics.service import logistics
+from ropewalk.systems.logistics.service import logistics, logistics_with
 from tests.attention import ignored_notices
 from tests.runtime.served import client_of
 
@@ -115,3 +115,25 @@ async def test_an_element_that_changes_a_reports_meaning_is_reported_and_its_fix
             assert [each[7:].partition(" is ignored")[0] for each in response.headers.get_list("warning")] == names
         assert len(ignored_notices((await client.get("/health")).json())) == 7
         assert (await client.get("/set-aside")).json()["items"] == []
+
+
+@pytest.mark.parametrize(
+    ("encoding", "path", "body", "charset"),
+    [
+        ("cp1250", "/?id=%A3%F3d%9F&lat=1&lon=2&timestamp=1401873011", "", ""),
+        (None, "/", "id=Łódź&lat=1&lon=2&timestamp=1401873011", "; charset=windows-1250"),
+        (None, "/fixes", '{"device": "Łódź", "time": 1401873011, "lat": 1, "lon": 2}', '; charset="cp1250"'),
+    ],
+)
+def test_another_encoding_is_read_only_if_it_is_named(
+    encoding: str | None, path: str, body: str, charset: str
+) -> None:
+    async def main() -> None:
+        async with client_of(logistics) as (client, _):
+            refused = await client.post(path, content=body.encode("cp1250"))
+            assert (refused.status_code, "is not UTF-8" in refused.text) == (HTTPStatus.BAD_REQUEST, True)
+        async with client_of(logistics_with(encoding=encoding)) as (client, _):
+            await client.post(path, content=body.encode("cp1250"), headers={"content-type": f"text/plain{charset}"})
+            assert "Łódź" in (await client.get("/positions")).text
+
+    asyncio.run(main())
