@@ -30,7 +30,7 @@ def without_password(url: str) -> str:
     return "?".join([place, *filter(None, query)])
 
 
-def without_login(url: str) -> str:
+def without_credentials(url: str) -> str:
     """Return a valid URL without its user, password and query, so that others may be given it."""
     return re.sub(r"^([^/]*//)[^/?#]*@", r"\1", url).partition("?")[0]
 

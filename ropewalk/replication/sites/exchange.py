@@ -24,7 +24,7 @@ from ropewalk.core.codec import checksum, decode_value
 from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.net.security.access_folder import AccessFolder
 from ropewalk.net.security.certificates import Credentials, Revocations, Signer
-from ropewalk.net.urls import is_local_host, without_login
+from ropewalk.net.urls import is_local_host, without_credentials
 from ropewalk.replication.sites.authentication import SiteAuthenticator
 from ropewalk.replication.sites.calls import CallQueue
 from ropewalk.replication.sites.changes import (
@@ -160,7 +160,7 @@ class Exchange:
             # An address of that machine itself leads nowhere from here.
             if not is_known and (not is_local(url) or is_local(by)):
                 # Sites up to 0.9.0 tell their own logins.
-                self.dial(without_login(url))
+                self.dial(without_credentials(url))
 
     def asks(self, site: str) -> bool:
         """Return True if this site is successfully pulling changes from `site`."""
@@ -364,7 +364,7 @@ class Exchange:
             read=dict(known.feeds).get(asked.own, 0),
             listens=listens,
             lacks_state=lacks_state,
-            urls={peer.site: without_login(peer.url) for peer in self.peers.values() if self.asks(peer.site)},
+            urls={peer.site: without_credentials(peer.url) for peer in self.peers.values() if self.asks(peer.site)},
             seals=seals,
             partition=asked.partition,
             partitions=asked.partitions,

@@ -37,7 +37,9 @@ def test_clinical_survives_the_replacement_of_every_machine(tmp_path):
         site.start("clinical", "--site", site.name, "--peer", sites[sites.index(site) - 1].url)
 
     def incomplete(site):
-        code, output = operator.attempt("clinical", "audit", "who", 1, "--url", site.url)
+        code, output = operator.attempt(
+            "clinical", "audit", "who", 1, "--who", "Practitioner/clerk", "--url", site.url
+        )
         return code, re.findall(r"The audit trail of (\w+) is incomplete", output)
 
     def replace(site):
