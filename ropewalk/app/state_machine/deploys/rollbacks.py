@@ -41,9 +41,10 @@ def order_problems(stored: Schema, code: Registry) -> Iterator[str]:
             change = f"dropped the table {name}"
         elif len(table.upgrades) > earlier.upgrades.get(name, 0):
             change = f"upgraded the rows of {name} with {table.upgrades[-1]}"
+            keep = "keep its `upgrade=`, or " if table.upgrades[-1].isidentifier() else ""
             advice = (
-                "write a Migration with the inverse. If this code does read the upgraded rows, keep its "
-                f"`upgrade=`, or use {way_back(stored)}"
+                "write a Migration with the inverse. If this code does read the upgraded rows, "
+                f"{keep}use {way_back(stored)}"
             )
         elif not definition.has_fields_of(table.newest) and (
             change := _field_change(name, own[name], table.newest, definition.codec)

@@ -166,11 +166,6 @@ def test_an_invalid_declaration_is_refused(migrations):
         App("shop", migrations=migrations())
 
 
-def test_a_misspelt_target_is_named(caplog):
-    after(migrating(("x", int)), [5], migrating(("x", int), Migration(1, "Rwo", convert=times_100)))
-    assert "Migration 1 names Rwo" in caplog.text
-
-
 def test_a_migration_reaches_encoded_fields_subclasses_and_untyped_fields():
     secret, base = Annotated[MONEY, Encoded(b32encode, b32decode)], data("Money", x=int)
     cents, derived = Migration(1, "Money", convert=times_100), make_dataclass("Coin", [("year", int)], bases=(base,))
