@@ -9,6 +9,7 @@ import re
 from typing import Final
 
 from ropewalk.systems.clinical.fhir.codec import Resource, write
+from ropewalk.systems.clinical.links import is_conditional
 from ropewalk.systems.clinical.origins import origins_of
 from ropewalk.systems.clinical.resources import PATIENT
 
@@ -43,14 +44,26 @@ def contradicts(one: Resource, other: Resource) -> bool:
 
 
 def shows_one_record(one: Resource, other: Resource) -> bool:
-    """Return True if more than an id that two sources may use says that these are one record."""
-    if _UUID.search(str(one.get("id"))) or is_equal(one, other) or has_same_origin(one, other):
+    """Return True if more than an id that two sources may use says that `one` is a version of the `other`."""
+    if _UUID.search(str(one.get("id"))) or has_same_origin(one, other):
+        return True
+    if _is_equal_once_linked(one | {"meta": None}, other | {"meta": None}):
         return True
     if _identifiers(one) & _identifiers(other) or _source(one) & _source(other):
         return True
     own, others = _lasting(one), _lasting(other)
     shared = own.keys() & others.keys()
     return bool(shared) and all(own[each] == others[each] for each in shared)
+
+
+def _is_equal_once_linked(sent: object, stored: object, name: str = "") -> bool:
+    """Return True if two elements differ only in the URNs and searches that an import has replaced by links."""
+    if isinstance(sent, dict) and isinstance(stored, dict):
+        return sent.keys() == stored.keys() and all(_is_equal_once_linked(sent[it], stored[it], it) for it in sent)
+    if isinstance(sent, list) and isinstance(stored, list):
+        return len(sent) == len(stored) and all(map(_is_equal_once_linked, sent, stored))
+    is_link = name == "reference" and isinstance(sent, str) and (sent.startswith("urn:") or is_conditional(sent))
+    return is_link or sent == stored
 
 
 def _identifiers(resource: Resource) -> set[str]:

@@ -4,14 +4,15 @@ A file is a bundle, a single resource, or NDJSON with one of these per line, and
 into transactions. If a transaction is refused, its resources are sent individually, and only the invalid ones are
 skipped. Of several versions of a resource, the newest wins.
 
-A resource whose links can't be resolved yet waits in a temporary file until the other files are loaded. If they still
-can't, it is stored as it is, and the links are reported.
+A resource whose links can't be resolved yet waits in a temporary file until the other files are loaded. It is then
+refused if nothing can match one of its conditional references. Other unresolved links are stored, and reported.
 
 Checked by: tests/systems/clinical/cli/test_clinical.py
 """
 
 import re
 import sys
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
@@ -83,7 +84,7 @@ from ropewalk.systems.clinical.fhir.validation import check as validate
 from ropewalk.systems.clinical.fhir.validation import without_resources
 from ropewalk.systems.clinical.ignored import MAY_HAVE_IGNORED, ignored_in
 from ropewalk.systems.clinical.limits import BUNDLE_BYTES_MAX, PAGE_MAX
-from ropewalk.systems.clinical.links import BundleLinks, relinked
+from ropewalk.systems.clinical.links import BundleLinks, is_conditional, relinked
 from ropewalk.systems.clinical.messages import IMPORT, NEWER, OUTDATED, REPLACE
 from ropewalk.systems.clinical.origins import Age, Origin
 from ropewalk.systems.clinical.resources import CONFLICT_SYSTEM, first_ms, has_conflict_tag
@@ -104,6 +105,7 @@ _NEW: Final = re.compile("urn:uuid:([0-9A-Fa-f-]{36})")
 _CONDITIONAL: Final = re.compile(rb'"reference"\s*:\s*"[A-Z][A-Za-z]+\?')
 """A conditional reference, as in Practitioner?identifier=17."""
 
+_TYPE: Final = re.compile(rb'"resourceType"\s*:\s*"([A-Za-z]+)"')
 _REPLACING: Final = frozenset(("PUT", "PATCH", "DELETE"))
 
 
@@ -503,6 +505,7 @@ class _Import:
         """Load the files, and return the outcome."""
         self._send(self._newest(items))
         self._retry()
+        self._refuse_dangling()
         # Resources that refer to each other in a circle can be linked only once they are stored.
         resources = self._take_waiting(transactions=False)
         self._send(self._unspooled(resources), may_wait=False)
@@ -536,6 +539,25 @@ class _Import:
         while self._waiting and loaded < self._total.loaded + self._total.older:
             loaded = self._total.loaded + self._total.older
             self._send(self._unspooled(self._take_waiting()))
+
+    def _refuse_dangling(self) -> None:
+        """Refuse the waiting uploads with a conditional reference to a type that no other waiting one has.
+
+        A copy of a stored record is kept: its server has accepted the reference, and the record must not get lost.
+        """
+        waiting = self._take_waiting()
+        types = [{*map(bytes.decode, _TYPE.findall(each.content))} for each in self._unspooled(waiting)]
+        counts = Counter(type_ for each in types for type_ in each)
+        for entry, own, sent in zip(waiting, types, self._unspooled(waiting), strict=True):
+            failures = self._linked(sent).failures if sent.kind or _age_of(sent.content) == Age() else {}
+            searched = {link: link.partition("?")[0] for link in failures if is_conditional(link)}
+            # The entries of a batch may create each other's targets.
+            dangling = [link for link, it in searched.items() if counts[it] == (it in own and not sent.kind)]
+            if dangling:
+                text = f"The link {dangling[0]} {failures[dangling[0]]} Import its target too, or first."
+                self._total.refused.append(f"{sent.where}: {text}")
+            else:
+                self._waiting.append(entry)
 
     def _send(self, items: Iterable[_Sent], *, may_wait: bool = True) -> None:
         self._links.forget_failures()

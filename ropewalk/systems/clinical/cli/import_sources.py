@@ -80,7 +80,7 @@ class SourceCheck:
         for each in (it for batch in _batches(writes) for it in batch if it.content and it.key in self._repeated):
             earlier, last[each.key] = last.get(each.key, each), each
             if earlier.file != each.file:
-                one, other = _compared(earlier), _compared(each)
+                one, other = _compared(each), _compared(earlier)
                 if contradicts(one, other) or not shows_one_record(one, other):
                     text = f"{each.key} is also in {earlier.where}, and nothing shows that both are one record."
                     self.clashes.append(f"{each.where}: {text}")

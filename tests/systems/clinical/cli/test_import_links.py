@@ -64,13 +64,16 @@ def test_links_to_later_files_hold(url: str, tmp_path: Path) -> None:
     assert subjects(url).items() >= (expected | {"by-url": f"Patient/{new}"}).items()
 
 
-def test_links_that_lead_nowhere_are_listed(url: str, tmp_path: Path) -> None:
+def test_links_that_lead_nowhere_are_refused_or_listed(url: str, tmp_path: Path) -> None:
     loaded = imported(url, tmp_path, [note("first", "Patient/later"), note("second", "Basic/first")])
     assert [(each["where"][-6:], each["link"]) for each in loaded["broken_links"]] == [("line 1", "Patient/later")]
     links = ["Patient?identifier=nobody", "Basic?code:missing=false", "Patient?colour=red", "urn:uuid:unknown"]
     notes = [note(f"broken-{number}", link) for number, link in enumerate(links)]
-    loaded = imported(url, tmp_path, [*notes, note("third", "Basic/second")], code=1)
-    assert (loaded["loaded"], [each["link"] for each in loaded["broken_links"]]) == (5, links)
+    copy = note("copy", links[0]) | {"meta": {"versionId": "1"}}
+    loaded = imported(url, tmp_path, [*notes, copy, note("third", "Basic/second")], code=1)
+    assert (loaded["loaded"], [each["link"] for each in loaded["broken_links"]]) == (4, [*links[1::2], links[0]])
+    assert [link in each for link, each in zip(links[::2], loaded["refused"], strict=True)] == [True, True]
+    assert subjects(url).keys().isdisjoint(["broken-0", "broken-2"])
 
 
 def test_a_patient_is_exported_with_large_files_and_stored_bundles_and_imported_again(

@@ -62,7 +62,8 @@ async def test_two_sources_at_one_site_are_told_apart_by_their_content(tmp_path:
 async def test_a_replacement_needs_more_than_an_equal_id(tmp_path: Path) -> None:
     uuid = "00000000-0000-4000-8000-000000000001"
     async with open_site() as site:
-        measured = patient("2", extension=[{"url": "urn:weight", "valueDecimal": 3.25}])
+        link = {"type": "seealso", "other": {"reference": f"urn:uuid:{uuid}"}}
+        measured = patient("2", extension=[{"url": "urn:weight", "valueDecimal": 3.25}], link=[link])
         for _ in range(2):
             lines = [patient(gender="male"), patient(uuid), measured, observation("o")]
             assert await imported(site, tmp_path, lines) == (0, 4, [])
