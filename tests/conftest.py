@@ -9,6 +9,8 @@ import sys
 import pytest
 from hypothesis import settings
 
+from tests.local_key import LOCAL_KEY
+
 pytest_plugins = ["tests.requirements", "tests.tiers", "tests.phases"]
 
 # Hundreds of processes read the bytecode that this one leaves, also where Python is told to leave none.
@@ -19,6 +21,9 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 
 # Commands under test would wrap their output at the width of the developer's terminal.
 os.environ.pop("COLUMNS", None)
+
+# Nodes and clients of tests share this key, as `patient_httpx` expects. tests/http/test_operators.py runs without it.
+os.environ["ROPEWALK_LOCAL_KEY"] = LOCAL_KEY
 
 settings.register_profile("ropewalk", deadline=None)
 settings.load_profile("ropewalk")

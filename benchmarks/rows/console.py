@@ -21,6 +21,7 @@ import msgspec
 
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.processes import processor_s
+from ropewalk.net.security.local_key import LOCAL_KEY_HEADER, key_at, own_key, share_key
 from tests.systems.logistics.map.browser import Page, opened
 
 _ROOT = Path(__file__).parents[2]
@@ -40,6 +41,7 @@ class _Server(NamedTuple):
 
 def run(setting: Setting) -> Result:
     """Measure pages with much to show, and the memory of open pages."""
+    share_key()
     with _serving("benchmarks.console_services:TRIPS", "benchmarks.console_services:LOCKS") as server:
         count = setting.scale.count(_ITEMS)
         asyncio.run(_fill(server.url, count))
@@ -128,7 +130,7 @@ def _shows_s(page: Page, url: str, number: int) -> float:
 
 
 def _first_page_bytes(url: str) -> int:
-    with httpx.Client(base_url=url, timeout=60.0) as http:
+    with httpx.Client(base_url=url, timeout=60.0, headers={LOCAL_KEY_HEADER: own_key()}) as http:
         html = http.get("/console")
         files = re.findall(r'(?:href|src)="(/console/[a-z]+\.\w+)"', html.text)
         return len(html.content) + sum(len(http.get(each).content) for each in files)
@@ -138,7 +140,8 @@ def _first_page_bytes(url: str) -> int:
 async def _streams(url: str, count: int, pages: Sequence[str] = _PAGES) -> AsyncIterator[None]:
     """Have so many pages open, which a plain client reads."""
     async with AsyncExitStack() as stack:
-        http = await stack.enter_async_context(httpx.AsyncClient(timeout=None, limits=httpx.Limits()))
+        key = {LOCAL_KEY_HEADER: key_at(url).key}
+        http = await stack.enter_async_context(httpx.AsyncClient(timeout=None, limits=httpx.Limits(), headers=key))
         tasks = await stack.enter_async_context(asyncio.TaskGroup())
 
         async def read(stream: httpx.Response) -> None:

@@ -22,6 +22,7 @@ from benchmarks.filling import filling
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.serving import ROOT, Served, served
 from ropewalk.core import Retention, encode_value
+from ropewalk.net.security.local_key import LOCAL_KEY_HEADER, key_at
 
 _LARGE, _MEDIUM, _SMALL = 10_000_000, 100_000, 10_000
 _RELEASE = "783a2c87"
@@ -52,7 +53,10 @@ def run(setting: Setting) -> Result:
         pause_s = _longest_pause_s(big, large, _PAUSE_ROUNDS * scale.seconds)
         small_pause_s = _longest_pause_s(small, _SMALL, _PAUSE_ROUNDS * scale.seconds)
         setting.tell("backup")
-        with urllib.request.urlopen(urllib.request.Request(f"{big.url}/backup", method="POST")) as backup:
+        key = {LOCAL_KEY_HEADER: key_at(big.url).key}
+        with urllib.request.urlopen(
+            urllib.request.Request(f"{big.url}/backup", headers=key, method="POST")
+        ) as backup:
             while backup.read(1_048_576):
                 pass
         peak_mb = big.peak_mb()

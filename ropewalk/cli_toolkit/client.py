@@ -407,18 +407,15 @@ def _proxy_pause_s(response: httpx.Response, ends_s: float) -> float:
 
 @contextmanager
 def open_command_client(
-    url: str, *, headers: Mapping[str, str] | None = None, is_direct: bool = False, sends_key: bool = True
+    url: str, *, headers: Mapping[str, str] | None = None, sends_key: bool = True
 ) -> Iterator[CommandClient]:
     """Yield a client of the service at `url` that adds `headers` to every request.
 
     Without `sends_key`, ROPEWALK_API_KEY is left out: the user has not named this service.
-    With `is_direct`, proxies set in the environment are ignored, as they always are for a local service. Raises
-    NotDone if the URL is invalid, and ClickException if a credential is.
+    Raises NotDone if the URL is invalid, and ClickException if a credential is.
     """
     try:
-        http = http_client(
-            url, headers=headers, trust_env=not is_direct, credentials=FROM_ENVIRONMENT if sends_key else WITHOUT_KEY
-        )
+        http = http_client(url, headers=headers, credentials=FROM_ENVIRONMENT if sends_key else WITHOUT_KEY)
     except Rejected as error:
         raise click.ClickException(str(error)) from error
     except httpx.InvalidURL as error:

@@ -15,16 +15,18 @@ _DATABASE_VARIABLES: Final = ("ROPEWALK_LINK", "ROPEWALK_MIRROR")
 
 
 @contextmanager
-def without_access() -> Iterator[None]:
+def without_access(*, opens_consoles: bool = False) -> Iterator[None]:
     """Hide the access folder, credentials and databases in the environment from this process and its children.
 
-    They belong to the user's own service, and not to those that a demonstration or a test starts.
+    They belong to the user's own service, and not to those that a demonstration or a test starts. With
+    `opens_consoles`, the consoles of those can be viewed without a key.
     """
-    before = {name: os.environ.pop(name) for name in _ACCESS_VARIABLES + _DATABASE_VARIABLES if name in os.environ}
-    os.environ.update(dict.fromkeys(_DATABASE_VARIABLES, ""))
+    own = dict.fromkeys(_DATABASE_VARIABLES, "") | ({"ROPEWALK_CONSOLE": "open"} if opens_consoles else {})
+    before = {name: os.environ.pop(name) for name in (*_ACCESS_VARIABLES, *own) if name in os.environ}
+    os.environ.update(own)
     try:
         yield
     finally:
-        for name in _DATABASE_VARIABLES:
+        for name in own:
             os.environ.pop(name, None)
         os.environ.update(before)

@@ -1,29 +1,22 @@
 """Access control for the console: who may view it and act in it.
 
-    on this machine        viewing needs no login; acting does
-    from anywhere else     404 until a user exists; then everything needs a login
-    through a proxy        treated as remote; if HOSTS or --public-url names a proxy, every request is
+    the link that the start prints    viewing needs no login; acting does
+    the local key, and a name         everything: `ropewalk console` and `ropewalk repair`
+    anybody else                      must sign in
 
-An unconfigured proxy is detected by the headers that it adds. Some add none and send the host `127.0.0.1`, as nginx
-does since 1.29.7, so their requests look exactly like local ones. The page therefore warns a browser that reached it
-under another name.
+The link has a hash of the local key, which opens only the console, and moves into a cookie. Where a request comes
+from counts for nothing, since a proxy's requests can look like local ones. Cross-origin requests are refused.
 
-Requests with an unknown Host header are refused, which prevents DNS rebinding. Cross-origin requests are refused too.
-
-Under access control none of these exemptions applies. The node's guard identifies the caller and checks the host.
+Under access control the local key doesn't count. The node's guard identifies the caller and checks the host.
 A session is one more credential: it yields `user:NAME`, with the user's role in the console, and a viewer elsewhere.
 
 Promise:    tokens are stored as hashes, and no script or other site can send the cookie.
 Checked by: tests/console/test_access.py, tests/access/test_console.py
 """
 
-import os
 import secrets
-import socket
 from hashlib import sha256
 from http import HTTPStatus
-from http.cookies import CookieError, SimpleCookie
-from ipaddress import ip_address
 from typing import Final
 from urllib.parse import unquote, urlsplit
 
@@ -32,34 +25,32 @@ from starlette.requests import Request
 from starlette.types import Scope
 
 from ropewalk.console.limits import NAME_CHARS_MAX, SESSION_AGE_S, SESSION_S
-from ropewalk.console.messages import GetVisitor, ListUsers, Role, User, Visitor
+from ropewalk.console.messages import GetVisitor, Role, Visitor
 from ropewalk.core.callers import ANONYMOUS, Caller
 from ropewalk.errors import RopewalkError
 from ropewalk.host.system import now_ns
-from ropewalk.http.authorization import access_unknown, bad_credential, verified_caller
+from ropewalk.http.authorization import (
+    access_unknown,
+    bad_credential,
+    has_local_key,
+    needs_local_key,
+    verified_caller,
+)
 from ropewalk.http.companions import ask_as
-from ropewalk.http.problems import Problem, no_such_path
-from ropewalk.http.public_urls import CONFIGURED, FORWARDING_HEADERS, PublicUrl, public_url_of
+from ropewalk.http.problems import Problem
+from ropewalk.http.public_urls import MOUNTED, public_url_of
 from ropewalk.http.requests import header
-from ropewalk.net.urls import is_local_host
+from ropewalk.net.security.local_key import LOCAL_KEY_HEADER, own_key
 from ropewalk.runtime.guard import Guard
 from ropewalk.runtime.node import Node
-from ropewalk.runtime.operations import DEADLINE
 from ropewalk.storage.read_levels import ANY_STALENESS, STRONG, Stale
 
-HOSTS: Final = "ROPEWALK_CONSOLE_HOSTS"
-"""The environment variable that lists the host names of a reverse proxy, separated by commas.
+LINK_PARAMETER: Final = "local-key"
 
-Include the port if browsers show it: `ops.example.org:8443`.
-"""
-
-_PROXIES: Final = (
-    *FORWARDING_HEADERS,
-    *(b"x-forwarded-for", b"x-real-ip", b"via"),
-    # Edge nodes and `ropewalk proxy` give each request a deadline. Browsers give none.
-    DEADLINE.lower().encode(),
+_NO_KEY: Final = (
+    "Open the link that the node printed at its start. On the node's machine, `ropewalk console link --url {url}` "
+    "prints it again. Or ask an admin for an invitation."
 )
-_BEARER: Final = "Bearer "
 _USER: Final = "user:"
 _READ_S: Final = 1.0
 
@@ -68,13 +59,13 @@ class Entered(msgspec.Struct, frozen=True):
     """The identity of an admitted request.
 
     `session` is the hash of its session token. `by` names the caller, if it used the node's local key or is
-    verified. `caller` is None without access control.
+    verified. `caller` is None without access control. `has_key` is True for the key or its link.
     """
 
     visitor: Visitor | None
     session: str = ""
     by: str = ""
-    is_local: bool = False
+    has_key: bool = False
     caller: Caller | None = None
 
     @property
@@ -82,52 +73,51 @@ class Entered(msgspec.Struct, frozen=True):
         """True if the request may see more than the sign-in page."""
         if self.caller is not None:
             return self.caller.may("monitor") and not self.caller.only
-        return self.is_local or self.visitor is not None
-
-    @property
-    def needs_no_login(self) -> bool:
-        """True for an anonymous request that is allowed because it comes from this machine."""
-        return self.is_local and self.visitor is None
+        return self.has_key or self.visitor is not None
 
 
 class Access:
     """The console's authentication and origin checks.
 
-    `own` is the service that stores the users; without it nobody can sign in. `key` is the node's local key. With a
-    `guard`, that key and the hosts in the environment don't count.
+    `own` is the service that stores the users; without it nobody can sign in. If it `is_open`, as in a
+    demonstration, viewing needs no key. With a `guard`, neither that nor the local key counts.
     """
 
-    def __init__(self, own: Node | None, *, cookie: str, key: str, guard: Guard | None = None) -> None:
+    def __init__(self, own: Node | None, *, cookie: str, guard: Guard | None = None, is_open: bool = False) -> None:
         self.guard = guard
         self._own = own
         self._cookie = cookie
-        self._key = key
-        named = "" if guard else os.environ.get(HOSTS, "")
-        self._named = [each.strip().lower() for each in named.split(",") if each.strip()]
-        self._hosts = {"localhost", socket.gethostname().lower()}
+        self._is_open = is_open
 
     async def enter(self, request: Request) -> Entered:
         """Authenticate a request, and return its identity.
 
-        Raises Problem: 404 if the console is hidden from this caller, 403 for a foreign host or origin, and 401 if
-        the caller must sign in.
+        Raises Problem: 403 for a foreign origin, and 401 if the caller must sign in.
         """
+        self._check_origin(request)
         if (caller := verified_caller(request)) is not None:
-            self._check_origin(request)
             return self._entered_as(caller, request)
-        if by := self._commands(request):
-            return Entered(None, by=by)
-        # Where a proxy is in front, nothing proves that a request did not come through it.
-        is_local = not self._named_for(request) and is_from_here(request)
-        if not is_local and not await self._has_users():
-            path = request.scope["path"]
-            raise no_such_path(path, "All paths are listed at /docs.")
-        self._check_source(request)
+        has_key = has_local_key(request)
+        if has_key and (who := header(request, b"ropewalk-who")):
+            return Entered(None, by=unquote(who)[:NAME_CHARS_MAX])
+        has_key = has_key or self._is_open or _is_link_key(request.cookies.get(_key_cookie(request), ""))
         session = self._session_of(request)
         visitor = await self.visitor(session)
-        if visitor is None and not is_local and not _is_open(request):
-            raise Problem(HTTPStatus.UNAUTHORIZED, "not_signed_in", "Sign in first. Ask an admin for an invitation.")
-        return Entered(visitor, session if visitor else "", is_local=is_local)
+        if visitor is None and not has_key and not _is_open(request):
+            if header(request, b"ropewalk-who"):
+                raise needs_local_key()
+            detail = _NO_KEY.format(url=_own_url(request))
+            raise Problem(
+                HTTPStatus.UNAUTHORIZED, "not_signed_in", detail, headers={"www-authenticate": LOCAL_KEY_HEADER}
+            )
+        return Entered(visitor, session if visitor else "", has_key=has_key)
+
+    def cookie_of_link(self, request: Request) -> str:
+        """Return the Set-Cookie value for a request whose URL has the link's key, else an empty string."""
+        key = request.query_params.get(LINK_PARAMETER, "")
+        if self.guard is not None or request.method != "GET" or not _is_link_key(key):
+            return ""
+        return self._set_cookie(request, _key_cookie(request), key, SESSION_S)
 
     def _entered_as(self, caller: Caller, request: Request) -> Entered:
         if caller.name == ANONYMOUS:
@@ -158,25 +148,6 @@ class Access:
         user = await self.user(None, scope)
         return user if user is None or user.name == ANONYMOUS else Caller(user.name, (Role.VIEWER.value,))
 
-    def _commands(self, request: Request) -> str:
-        """Return the caller's name if the request carries this node's local key, else an empty string."""
-        key = (header(request, b"authorization") or "").removeprefix(_BEARER)
-        if not secrets.compare_digest(key.encode(), self._key.encode()):
-            return ""
-        return unquote(header(request, b"ropewalk-who") or "somebody")[:NAME_CHARS_MAX]
-
-    def address(self, request: Request) -> str:
-        """Return the console's external URL: the public URL, the first proxy host, or this request's URL."""
-        url = public_url_of(request.scope)
-        if self._named and CONFIGURED not in request.scope:
-            return f"https://{self._named[0]}{url.prefix}"
-        return str(url)
-
-    def _named_for(self, request: Request) -> list[str]:
-        """Return the reverse proxy's host names, as configured by the operator."""
-        configured: PublicUrl | None = request.scope.get(CONFIGURED)
-        return [configured.host.lower(), *self._named] if configured else self._named
-
     async def visitor(self, session: str) -> Visitor | None:
         """Return the user of a session, or None. Under access control, raises Problem (503) if that is unknown."""
         if not session or self._own is None:
@@ -188,39 +159,28 @@ class Access:
         )
         return found
 
-    async def _has_users(self) -> bool:
-        return self._own is not None and bool(await ask_as(self._own, ListUsers(), list[User], level=ANY_STALENESS))
-
-    def _check_source(self, request: Request) -> None:
-        host = (header(request, b"host") or "").lower()
-        name = _name_in(f"//{host}")
-        named = self._named_for(request)
-        if not (name in self._hosts or _is_address(name) or any(name == _name_in(f"//{each}") for each in named)):
-            detail = f"This node is not {name!r}. Use its address, or name the host in {HOSTS}."
-            raise Problem(HTTPStatus.FORBIDDEN, "foreign_host", detail)
-        self._check_origin(request)
-
     def _check_origin(self, request: Request) -> None:
-        host, named = (header(request, b"host") or "").lower(), self._named_for(request)
         origin = header(request, b"origin")
         listed = self.guard.access.settings.hosts if self.guard else ()
         if origin in [f"https://{each.lower()}" for each in listed]:
             return
-        # A proxy may send another host than the browser did. Then the host that was named counts.
-        if origin is not None and _netloc_in(origin) not in (host, *named):
+        # A proxy may send another host than the browser did. Then the public URL counts, or the browser's word.
+        hosts = (header(request, b"host") or "").lower(), public_url_of(request.scope).host.lower()
+        is_own = header(request, b"sec-fetch-site") == "same-origin"
+        if origin is not None and not is_own and _netloc_in(origin) not in hosts:
             raise Problem(
                 HTTPStatus.FORBIDDEN, "foreign_page", "A page of another site sent this. Nothing was changed."
             )
 
     def _session_of(self, request: Request) -> str:
-        try:
-            cookie = SimpleCookie(header(request, b"cookie") or "").get(self._cookie)
-        except CookieError:
-            return ""
-        return hash_of(cookie.value) if cookie else ""
+        token = request.cookies.get(self._cookie, "")
+        return token and hash_of(token)
 
     def cookie_for(self, request: Request, token: str, *, lasts_s: int = SESSION_S) -> str:
         """Return the Set-Cookie value that signs a browser in, or out if the token is empty."""
+        return self._set_cookie(request, self._cookie, token, lasts_s)
+
+    def _set_cookie(self, request: Request, name: str, token: str, lasts_s: int) -> str:
         url = public_url_of(request.scope)
         # Any peer's word counts here: it can only make its own cookie stricter.
         schemes = (
@@ -231,7 +191,7 @@ class Access:
         safe = "; Secure" if "https" in schemes else ""
         lasts_s = lasts_s if token else 0
         path = f"{url.prefix}/console" if self.guard is None else url.prefix or "/"
-        return f"{self._cookie}={token}; Path={path}; Max-Age={lasts_s}; HttpOnly; SameSite=Strict{safe}"
+        return f"{name}={token}; Path={path}; Max-Age={lasts_s}; HttpOnly; SameSite=Strict{safe}"
 
 
 async def _confirmed_visitor(own: Node, session: str) -> Visitor | None:
@@ -258,16 +218,28 @@ def new_token() -> str:
     return secrets.token_urlsafe(32)
 
 
-def is_from_here(request: Request) -> bool:
-    """Return True if a request comes from a local program and shows no sign of a proxy."""
-    client = request.scope.get("client")
-    if client is None or not is_local_host(client[0]):
-        return False
-    name = _name_in(f"//{header(request, b'host') or ''}")
-    # Proxies such as nginx ask in HTTP/1.0 unless they are told otherwise. Browsers don't.
-    if request.scope.get("http_version") == "1.0":
-        return False
-    return is_local_host(name) and not any(each in _PROXIES for each, _ in request.scope["headers"])
+def console_link(address: str, key: str) -> str:
+    """Return the link that opens the console at `address`, given the node's local key."""
+    return f"{address}?{LINK_PARAMETER}={_link_key(key)}"
+
+
+def _link_key(key: str) -> str:
+    return hash_of(f"console {key}")[:32]
+
+
+def _is_link_key(text: str) -> bool:
+    return secrets.compare_digest(text.encode(errors="replace"), _link_key(own_key()).encode())
+
+
+def _key_cookie(request: Request) -> str:
+    """Return the name of the link's cookie. Browsers share cookies among the ports of a host."""
+    return f"ropewalk-key-{(request.scope.get('server') or ('', 0))[1]}"
+
+
+def _own_url(request: Request) -> str:
+    """Return the URL by which a command on the node's machine reaches it."""
+    port = (request.scope.get("server") or ("", None))[1]
+    return f"http://localhost:{port}{request.scope.get(MOUNTED, '')}" if port else "URL"
 
 
 def _is_open(request: Request) -> bool:
@@ -282,18 +254,3 @@ def _netloc_in(address: str) -> str:
         return urlsplit(address).netloc.lower() or "-"
     except ValueError:
         return "-"
-
-
-def _name_in(address: str) -> str:
-    try:
-        return (urlsplit(address).hostname or "").lower()
-    except ValueError:
-        return ""
-
-
-def _is_address(name: str) -> bool:
-    try:
-        ip_address(name)
-    except ValueError:
-        return False
-    return True

@@ -12,8 +12,8 @@ import logging
 import math
 import os
 import re
-from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
-from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
 from functools import cache, partial
 from http import HTTPStatus
 from pathlib import Path
@@ -26,14 +26,13 @@ from starlette.responses import Response, StreamingResponse
 
 from ropewalk.console import actions as acting
 from ropewalk.console import login
-from ropewalk.console.access import Access, Entered, new_token
+from ropewalk.console.access import LINK_PARAMETER, Access, Entered
 from ropewalk.console.backup import export_console
 from ropewalk.console.discovery import Sources
 from ropewalk.console.formatting import hours
 from ropewalk.console.layout import PLACES, POLICY, Around, Section, Shown, framed, heading, menu
 from ropewalk.console.limits import FORM_BYTES_MAX, QUERY_CHARS_MAX, REPAIR_FORM_BYTES_MAX
 from ropewalk.console.live_updates import Rendered, Streams
-from ropewalk.console.local_key import forget_key, kept_key
 from ropewalk.console.machine import NOT_SIGNED_IN
 from ropewalk.console.markup import ROOT, el, joined, link, with_prefix
 from ropewalk.console.masking import without_cards
@@ -124,12 +123,11 @@ _HEADERS: Final = {
 
 
 class Console:
-    """The console of one node, created by `console_on`. `key` authenticates commands on this machine."""
+    """The console of one node, created by `console_on`."""
 
-    def __init__(self, desk: Desk, access: Access, *, key: str) -> None:
+    def __init__(self, desk: Desk, access: Access) -> None:
         self._desk = desk
         self._access = access
-        self.key = key
         self._name = ", ".join(desk.sources.nodes)
         extensions = extensions_of(desk)
         added = {place: page for each in extensions for place, page in each.pages.items()}
@@ -169,23 +167,6 @@ class Console:
         needs[f"{ROOT}/{{rest:path}}"] = "monitor"
         return [live, *peers, *(at(method, *each) for method in ("GET", "POST") for each in needs.items())]
 
-    @contextmanager
-    def inviting(self, url: str) -> Iterator[None]:
-        """Save the local key during the block, so that local commands can invite users to the node at `url`.
-
-        Under access control no local key is saved.
-        """
-        if self._access.guard is not None:
-            forget_key(url)
-            yield
-            return
-        with ExitStack() as stack:
-            try:
-                stack.enter_context(kept_key(url, self.key))
-            except (OSError, RopewalkError) as error:
-                LOG.warning("`ropewalk console` can't invite anybody to this node: %s", error)
-            yield
-
     async def _answer(self, _: object, request: Request) -> Response:
         return _prefixed(await self._response(request), request)
 
@@ -194,6 +175,10 @@ class Console:
 
     async def _response(self, request: Request) -> Response:
         entered: Entered | None = None
+        if cookie := self._access.cookie_of_link(request):
+            # The key leaves the address bar, so that nobody passes it on with a page's address.
+            query = request.url.remove_query_params(LINK_PARAMETER).query
+            return _redirect(own_page(f"{path_of(request)}?{query}".removesuffix("?")), cookie=cookie)
         try:
             entered = await self._access.enter(request)
             place, *path = parts_of(path_of(request)) or [""]
@@ -208,7 +193,7 @@ class Console:
             has_to_sign_in = isinstance(error, Problem) and error.name == "not_signed_in"
             if has_to_sign_in and entered is None and comes_by_link(request):
                 return _again(request)
-            if wants_json(request) or (entered is None and _is_hidden(error)):
+            if wants_json(request):
                 return problem_response(error)
             return await self._failed(error, entered)
 
@@ -256,7 +241,7 @@ class Console:
                 return json_response({}) if wants_json(request) else _redirect(link("users"))
             case "users", []:
                 invited = await login.invite(self._desk, asked, form)
-                address = f"{self._access.address(request)}{link('sign-in', invited.token)}"
+                address = f"{public_url_of(request.scope)}{link('sign-in', invited.token)}"
                 if wants_json(request):
                     return json_response({"name": invited.name, "role": invited.role, "link": address})
                 return await self._shown(login.page_with(invited, address), asked)
@@ -298,7 +283,6 @@ class Console:
             message,
             has_failed,
             hours(facts.picture.time_ns),
-            asked.entered.needs_no_login,
             self._desk.sources.unused_places(has_events=any(node.has_events for node in facts.picture.nodes))
             | {
                 each
@@ -352,8 +336,8 @@ async def console_on(nodes: Mapping[str, Node], engine: Engine) -> AsyncIterator
         watch = Monitor(first.cluster, folder=folder, own=own)
         desk = Desk(Sources(nodes), watch, Traces(first.cluster, access=first.access), own)
         tasks = [task for extension in extensions_of(desk) for task in extension.start(desk)]
-        key = new_token() if worker is None else worker.secret
-        access = Access(own, cookie=f"ropewalk-{'-'.join(nodes)}", key=key, guard=guard)
+        is_open = os.environ.get(CONSOLE_VARIABLE, "").lower() == "open"
+        access = Access(own, cookie=f"ropewalk-{'-'.join(nodes)}", guard=guard, is_open=is_open)
         async with background_tasks(watch.run(*tasks)), AsyncExitStack() as stack:
             if own is not None:
                 first.cluster.export_console = partial(export_console, own)
@@ -361,7 +345,7 @@ async def console_on(nodes: Mapping[str, Node], engine: Engine) -> AsyncIterator
             if guard is not None:
                 guard.sources.append(access.reader)
                 stack.callback(guard.sources.remove, access.reader)
-            yield Console(desk, access, key=key)
+            yield Console(desk, access)
 
 
 async def _record_action(own: Node, who: str, what: str, subject: str, result: str) -> None:
@@ -410,11 +394,6 @@ def _prefixed(response: Response, request: Request) -> Response:
         response.body = with_prefix(str(response.body, "utf-8"), prefix).encode()
         response.headers["content-length"] = str(len(response.body))
     return response
-
-
-def _is_hidden(error: RopewalkError) -> bool:
-    """Return True if an error is the 404 that hides the console from a remote caller."""
-    return isinstance(error, Problem) and "unknown_path" in error.more
 
 
 def _redirect(address: str, *, cookie: str = "") -> Response:
@@ -496,7 +475,8 @@ async def form_of(request: Request, bytes_max: int = FORM_BYTES_MAX) -> dict[str
 def wants_json(request: Request) -> bool:
     """Return True if the client wants JSON. Commands do, but a sign-in proxy adds Authorization for browsers too."""
     accepted = header(request, b"accept") or ""
-    return "text/html" not in accepted and (JSON in accepted or header(request, b"authorization") is not None)
+    is_command = header(request, b"authorization") is not None or header(request, b"ropewalk-who") is not None
+    return "text/html" not in accepted and (JSON in accepted or is_command)
 
 
 def comes_by_link(request: Request) -> bool:

@@ -1,14 +1,13 @@
 """`ropewalk console`: commands that manage the users of a running node's console.
 
-Under access control they need an admin's API key. Otherwise they work only on the node's machine, and for the system
-user that runs it: see `ropewalk.console.local_key`.
+Under access control they need an admin's API key. Otherwise they need the node's local key: see
+`ropewalk.net.security.local_key`.
 
 Checked by: tests/console/test_cli.py
 """
 
 import os
-from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, suppress
 from typing import Final
 from urllib.parse import quote, urlsplit
 
@@ -16,6 +15,8 @@ import click
 
 from ropewalk.cli_toolkit.client import (
     CommandClient,
+    NotDone,
+    Refusal,
     client_options,
     json_with,
     open_command_client,
@@ -26,10 +27,14 @@ from ropewalk.cli_toolkit.groups import Group
 from ropewalk.cli_toolkit.options import signed
 from ropewalk.cli_toolkit.tables import moment, print_rows
 from ropewalk.cli_toolkit.terminal import reporting, say
+from ropewalk.console.access import console_link
 from ropewalk.console.limits import INVITATION_S
-from ropewalk.console.local_key import NodeKey, key_at
+from ropewalk.console.markup import ROOT
 from ropewalk.console.messages import Role
 from ropewalk.errors import Rejected
+from ropewalk.http.authorization import WHO
+from ropewalk.http.clients.httpx_clients import API_KEY_VARIABLE, CLIENT_CERT_VARIABLE, without_login
+from ropewalk.net.security.local_key import NodeKey, configured_key, key_at
 
 _TITLES: Final = {
     "name": "name", "role": "role", "invited_by": "invited by", "seen": "last sign-in", "sessions": "browsers",
@@ -38,32 +43,52 @@ _TITLES: Final = {
 _signed: Final = signed("the list of actions")
 
 
-console = Group("console", help="Invite people to the console of a running node.")
+console = Group("console", help="Open the console of a running node, or invite people to it.")
 
 
-@contextmanager
-def open_admin_client(url: str, who: str) -> Iterator[CommandClient]:
-    """Yield a client with the node's local key, or else the user's credential. Raises ClickException without both."""
+def open_admin_client(url: str, who: str) -> AbstractContextManager[CommandClient]:
+    """Return a client that acts in the console under this name, with the local key or the user's credential."""
+    has_credential = any(map(os.environ.get, (API_KEY_VARIABLE, CLIENT_CERT_VARIABLE)))
+    # Under access control, only a proxy's key may name somebody else.
+    return open_command_client(url, headers={} if has_credential and not _is_local(url) else {WHO: quote(who)})
+
+
+def _is_local(url: str) -> bool:
+    with suppress(Rejected):
+        return bool(key_at(url))
+    return False
+
+
+def _key_of(url: str) -> NodeKey:
+    """Return the local key of the node at `url`. Raises ClickException if this user has none."""
+    # A mounted app stores its key at its first request.
+    with open_command_client(url) as client, suppress(Refusal, NotDone):
+        client.health(dict)
     with reporting(Rejected):
-        own = _local_key(url)
-    if own is None:
-        with open_command_client(url) as client:
-            yield client
-        return
-    headers = {"Authorization": f"Bearer {own.key}", "Ropewalk-Who": quote(who)}
-    # `localhost` may lead to a program of another user, and a proxy would read the key.
-    with open_command_client(own.url + urlsplit(url).path.rstrip("/"), headers=headers, is_direct=True) as client:
-        yield client
+        try:
+            own = key_at(url)
+        except Rejected:
+            if (key := configured_key()) is None:
+                raise
+            return NodeKey(without_login(url).rstrip("/"), key)
+    return NodeKey(own.url + urlsplit(url).path.rstrip("/"), own.key)
 
 
-def _local_key(url: str) -> NodeKey | None:
-    """Return the node's local key, or None if it has none and the user has a credential for access control."""
-    try:
-        return key_at(url)
-    except Rejected:
-        if any(map(os.environ.get, ("ROPEWALK_API_KEY", "ROPEWALK_CLIENT_CERT", "ROPEWALK_CA"))):
-            return None
-        raise
+@console.command()
+@client_options
+def link(*, url: str, as_json: bool) -> None:
+    """Print the link that opens the console of a node without access control."""
+    own = _key_of(url)
+    address = console_link(f"{own.url}{ROOT}", own.key)
+    print_result({"link": address}, address, as_json=as_json)
+
+
+@console.command()
+@client_options
+def key(*, url: str, as_json: bool) -> None:
+    """Print the local key of a node without access control, for the header Ropewalk-Local-Key."""
+    own = _key_of(url)
+    print_result({"key": own.key}, own.key, as_json=as_json)
 
 
 @console.command()

@@ -67,7 +67,7 @@ class Shown(msgspec.Struct, frozen=True):
 class Around(msgspec.Struct, frozen=True):
     """Data for the layout around a page: the cluster's name, its systems, alert badges and a message.
 
-    `is_open` means that the viewer didn't have to sign in. The menu leaves out the places in `unused`.
+    The menu leaves out the places in `unused`.
     """
 
     cluster: str
@@ -77,7 +77,6 @@ class Around(msgspec.Struct, frozen=True):
     message: str = ""
     has_failed: bool = False
     time: str = ""
-    is_open: bool = False
     unused: frozenset[str] = frozenset()
 
 
@@ -102,7 +101,6 @@ def framed(shown: Shown, around: Around) -> bytes:
         ),
         el("dialog", id="ask", aria_labelledby="ask-title"),
         data_live=shown.is_live,
-        data_open=around.is_open,
     )
     return f"<!doctype html>{el('html', page_head(shown.title), body, lang='en')}".encode()
 

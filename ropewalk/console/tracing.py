@@ -15,7 +15,7 @@ import msgspec
 from ropewalk.console.limits import ROWS_PAGE, SILENT_S
 from ropewalk.console.markup import link
 from ropewalk.errors import RopewalkError
-from ropewalk.http.clients.httpx_clients import login_of, without_login
+from ropewalk.http.clients.httpx_clients import ClientCredentials, OperatorAuth, login_of, without_login
 from ropewalk.net.proxies import NO_PROXY_MOUNTS
 from ropewalk.net.security.access_folder import AccessFolder
 from ropewalk.net.urls import without_password
@@ -109,7 +109,8 @@ async def _elsewhere(http: httpx.AsyncClient, at: str, trace: str, access: Acces
         address = f"{at}{link(SPANS, trace)}"
         headers["authorization"] = f"Bearer {access.node_credentials()[0]}"
     try:
-        answer = await http.get(without_login(address), headers=headers, auth=login_of(address))
+        auth = login_of(address) if access else OperatorAuth(at, ClientCredentials(api_key=""))
+        answer = await http.get(without_login(address), headers=headers, auth=auth)
         found = msgspec.json.decode(answer.content, type=list[StepOf]) if answer.is_success else []
     except (httpx.HTTPError, httpx.InvalidURL, ValueError, RecursionError):
         return []

@@ -35,10 +35,13 @@ from ropewalk.core.callers import ANONYMOUS
 from ropewalk.errors import Failed, InvalidResult, OutcomeUnknown, Rejected, RopewalkError, described
 from ropewalk.host.linger import current_load
 from ropewalk.http.authorization import (
+    ALLOWED,
     KEY_IN_QUERY,
     OWN_CREDENTIAL,
     VERIFIED,
     authorize,
+    has_local_key,
+    needs_local_key,
     not_signed_in,
     offer_basic,
     permission_of,
@@ -63,7 +66,7 @@ from ropewalk.http.problems import ERROR_RESPONSE, MEDIA_TYPE, Problem, no_such_
 from ropewalk.http.protocol.connections import FastPath
 from ropewalk.http.protocol.direct_commands import CommandHandler, DirectRoute, QueryHandler
 from ropewalk.http.protocol.guarded_requests import admitted_at_once, answer_while_permitted, guarded_fast_path
-from ropewalk.http.public_urls import BELOW, public_url_of, service_link
+from ropewalk.http.public_urls import BELOW, MOUNTED, public_url_of, service_link
 from ropewalk.http.requests import CLOSING, check_query, header, json_response
 from ropewalk.http.responses import ASKS, send_response
 from ropewalk.http.typed_routes import typed_operations
@@ -87,6 +90,10 @@ _PARAMETER: Final = "{"
 
 _READING: Final = ("GET", "OPTIONS")
 """Methods that change nothing, so that pages of other web sites may use them."""
+
+_OF_OPERATORS: Final = ("backup", "admin")
+_CALLS: Final = ("commands", "queries", "job-runs", "workflow-runs")
+"""The first path segments of a service's own functions, which are open without access control."""
 
 _TRACEPARENT: Final = b"traceparent"
 
@@ -179,7 +186,10 @@ class Application:
         response, claim = preflight_response(request) if is_welcome else None, None
         try:
             if response is None:
-                if self._guard is not None and not admitted_at_once(self._guard, operation, scope):
+                if self._guard is None:
+                    if _is_for_operators(operation, scope) and not (ALLOWED in scope or has_local_key(request)):
+                        operation = _refusing(operation, needs_local_key(), is_reported=False)
+                elif not admitted_at_once(self._guard, operation, scope):
                     operation = await self._permitted(self._guard, operation, scope)
                 if (
                     not is_welcome
@@ -477,6 +487,14 @@ class _Refusal(msgspec.Struct, frozen=True):
         if self.report is not None:
             await self.report(handle, request, self.problem)
         raise self.problem
+
+
+def _is_for_operators(operation: Operation, scope: Scope) -> bool:
+    """Return True if a request needs the local key on a node without access control."""
+    if MOUNTED in scope:
+        # The console checks for itself, since it also admits users who have signed in.
+        return str(scope["path"]).split("/")[1] != "console"
+    return operation.needs in _OF_OPERATORS and _first_part(operation) not in _CALLS
 
 
 def _needs_budget(operation: Operation) -> bool:

@@ -12,13 +12,13 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from ropewalk.errors import NotAccepted, OutcomeUnknown
 from ropewalk.host.tasks import background_tasks
-from ropewalk.http.authorization import UNCOUNTED
+from ropewalk.http.authorization import ALLOWED, UNCOUNTED
 from ropewalk.http.public_urls import MOUNTED
 from ropewalk.net.unix_sockets import FrameStream
 
 _SCOPE: Final = (
     *("type", "http_version", "method", "scheme", "path", "raw_path", "root_path", "query_string"),
-    *("headers", "client", "server", MOUNTED, UNCOUNTED),
+    *("headers", "client", "server", MOUNTED, UNCOUNTED, ALLOWED),
 )
 
 

@@ -8,12 +8,15 @@ for itself:
     check_owner(terms.caller, "bank", message.sender)      403: the request names another owner
     if not is_owner(terms.caller, "bank", payment.bank):   a stored object is another's: answer as if it were absent
 
+Without access control there is no caller. An operator is then whoever has the node's local key: `has_local_key`.
+
 Promise:    a limited caller reaches only operations that have an owner rule for each of its limits, and `public` and
             unowned `browse` ones; one of Ropewalk's own operations that states no permission lets nobody in.
 Checked by: tests/access/test_permissions.py, test_route_table.py
 """
 
 import math
+import secrets
 from collections.abc import Mapping
 from http import HTTPStatus
 from typing import Final
@@ -24,6 +27,7 @@ from starlette.types import Scope
 from ropewalk.core.callers import ADMIN, ANONYMOUS, ROLES_WITH, Caller, Permission
 from ropewalk.errors import RopewalkError
 from ropewalk.http.problems import Problem
+from ropewalk.net.security.local_key import LOCAL_KEY_HEADER, LOCAL_KEY_VARIABLE, own_key
 from ropewalk.runtime.operations import IN_HANDLER, Operation
 
 RECEIVED: Final = "ropewalk.received"
@@ -53,15 +57,44 @@ COUNT_MORE: Final = "ropewalk.count_more"
 UNCOUNTED: Final = "ropewalk.uncounted"
 """The ASGI scope key that marks a repeated check of an open stream, which doesn't count against the caller's rate."""
 
+ALLOWED: Final = "ropewalk.allowed"
+"""The ASGI scope key that marks a request which a mount's `allow` function has admitted as an operator's."""
+
 WHO: Final = "Ropewalk-Who"
 
 _CHALLENGE: Final = {"www-authenticate": "Bearer"}
+_LOCAL_KEY: Final = LOCAL_KEY_HEADER.lower().encode()
 
 
 def verified_caller(request: Request) -> Caller | None:
     """Return the caller of a request, or None without access control."""
     caller: Caller | None = request.scope.get(VERIFIED)
     return caller
+
+
+def has_local_key(request: Request) -> bool:
+    """Return True if a request carries this node's local key. Under access control the key counts for nothing."""
+    if VERIFIED in request.scope:
+        return False
+    given = next((value for name, value in request.scope["headers"] if name == _LOCAL_KEY), None)
+    return given is not None and secrets.compare_digest(given, own_key().encode())
+
+
+def check_local_key(request: Request) -> None:
+    """Raise Problem (403) if the node has no access control, and the request lacks its local key."""
+    if VERIFIED not in request.scope and not has_local_key(request):
+        raise needs_local_key()
+
+
+def needs_local_key() -> Problem:
+    """Return the 403 problem for a request that only an operator may send."""
+    detail = (
+        "This is for operators, and needs the node's local key. The `ropewalk` commands send it if they run on the "
+        "node's machine, as its user, with its own address. Other programs send what `ropewalk console key` prints, "
+        f"in the header {LOCAL_KEY_HEADER}. From elsewhere, give the node and the caller the same "
+        f"{LOCAL_KEY_VARIABLE}, or turn on access control."
+    )
+    return Problem(HTTPStatus.FORBIDDEN, "needs_local_key", detail, headers={"www-authenticate": LOCAL_KEY_HEADER})
 
 
 def count_batch(request: Request, entries: int) -> None:

@@ -35,6 +35,7 @@ MOUNTED: Final = "ropewalk.mounted"
 FORWARDING_HEADERS: Final = frozenset(
     {b"forwarded", b"x-forwarded-proto", b"x-forwarded-host", b"x-forwarded-port", b"x-forwarded-prefix"}
 )
+PROXY_HEADERS: Final = FORWARDING_HEADERS | {b"x-forwarded-for", b"x-real-ip", b"via"}
 
 _DEFAULT_PORTS: Final = {"http": "80", "https": "443"}
 _PORT: Final = re.compile(r"[0-9]{1,5}")
@@ -110,6 +111,11 @@ def claimed_url_of(scope: Scope) -> PublicUrl | None:
     prefix = first.get(b"x-forwarded-prefix", "").rstrip("/")
     authority = name if port in ("", _DEFAULT_PORTS.get(scheme)) else f"{name}:{port}"
     return PublicUrl(scheme, authority, prefix if _PREFIX.fullmatch(prefix) else "")
+
+
+def is_forwarded(scope: Scope) -> bool:
+    """Return True if a request has a header that proxies add. Some proxies add none."""
+    return any(name in PROXY_HEADERS for name, _ in scope["headers"])
 
 
 def service_url(scope: Scope) -> str:

@@ -14,8 +14,8 @@ Checked by: tests/http/test_server.py
 import asyncio
 import socket
 import ssl
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
+from contextlib import asynccontextmanager, contextmanager, nullcontext
 from functools import partial
 from typing import Final, Protocol
 
@@ -30,6 +30,7 @@ from ropewalk.http.protocol.direct_commands import DirectRoute
 from ropewalk.http.public_urls import parse_public_url
 from ropewalk.net.acceptor import Acceptor
 from ropewalk.net.listener import open_listener
+from ropewalk.net.security.local_key import announced_key
 from ropewalk.runtime.node import Node
 from ropewalk.runtime.operations import Operation
 
@@ -56,10 +57,19 @@ async def serving(
     async with node_connections(nodes, bounds or ConnectionBounds(), more, public_url) as (edge, connections):
         listener = open_listener(host, port, is_shared=next(iter(nodes.values())).cluster.worker is not None)
         async with accepting(listener, partial(connections.connection, edge), connections, edge.close):
-            url = listening_url(listener.getsockname(), connections)
-            for each in nodes.values():
-                each.cluster.url = url
-            yield url
+            with reachable_at(nodes, listening_url(listener.getsockname(), connections)) as url:
+                yield url
+
+
+@contextmanager
+def reachable_at(nodes: Mapping[str, Node], url: str) -> Iterator[str]:
+    """Tell the cluster a node's URL, and keep its local key for this user's commands during the block."""
+    for each in nodes.values():
+        each.cluster.url = url
+    first = next(iter(nodes.values()))
+    is_first = first.cluster.worker is None or first.cluster.worker.number == 0
+    with announced_key(url, is_guarded=first.access is not None) if is_first else nullcontext():
+        yield url
 
 
 @asynccontextmanager

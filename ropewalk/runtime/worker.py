@@ -43,7 +43,7 @@ class Worker:
     """This process's place among the `count` workers of its node, numbered from 0.
 
     `rpc` reaches the other workers, and `barrier` returns when all have reached a stage. `homes` has each service's
-    `Node.homes`, and `secret` is known to all workers.
+    `Node.homes`.
     """
 
     def __init__(
@@ -55,11 +55,10 @@ class Worker:
         rpc: RpcTransport,
         barrier: Callable[[Stage], Awaitable[None]],
         homes: Mapping[str, int],
-        secret: str,
         logs: Mapping[str, int] = {},
     ) -> None:
         self.number, self.count = number, count
-        self.rpc, self.barrier, self.homes, self.secret = rpc, barrier, homes, secret
+        self.rpc, self.barrier, self.homes = rpc, barrier, homes
         self.logs = logs
         """Each service's number of logs when the node started, with those of online splits."""
         self._offsets: dict[str, int] = {}

@@ -15,9 +15,10 @@ from ropewalk.http import serving
 from ropewalk.observability.trace_buffer import KEPT, KeptSpan
 from ropewalk.systems.commerce.service import commerce
 from tests import patient_httpx as httpx
-from tests.access.secured import Secured, access_folder, bearer, problem, running, trusting
+from tests.access.secured import Secured, access_folder, problem, running, trusting
 from tests.app.test_exceptions import faulty_app
 from tests.cli.running import ropewalk
+from tests.local_key import LOCAL_KEY
 from tests.waiting import Wait
 
 HTML = {"accept": "text/html"}
@@ -33,7 +34,7 @@ async def consoled(folder: Path, service: Service = commerce) -> AsyncIterator[t
         serving(nodes, port=0, more=console.operations()) as url,
         httpx.AsyncClient(base_url=url, verify=trusting(folder)) as http,
     ):
-        yield Secured(folder, nodes, url, http), console.key
+        yield Secured(folder, nodes, url, http), LOCAL_KEY
 
 
 async def signed_in(served: Secured, name: str, role: str) -> dict[str, str]:
@@ -63,7 +64,7 @@ def test_each_caller_sees_and_does_what_its_roles_allow(tmp_path) -> None:
             page = await http.get("/console/nodes", headers=HTML)
             assert (page.status_code, "<h1>Sign in" in page.text) == (401, True)
             assert "refresh" in (await http.get("/console", headers={**HTML, "sec-fetch-site": "cross-site"})).text
-            assert await status("/console/users", bearer(local_key)) == 401
+            assert await status("/console/users", {"ropewalk-local-key": local_key, "ropewalk-who": "root"}) == 401
             assert (
                 problem(await http.get("/console", headers={**served.admin, "host": "localhost"}))[1]
                 == "foreign_host"

@@ -12,6 +12,7 @@ from ropewalk.app import App, AppUsageError, Page
 from ropewalk.app.node.serving.schemas import FIELD_NAMES
 from ropewalk.storage.read_levels import AtLeast
 from tests.app.bank import KINDS, bank
+from tests.local_key import AS_OPERATOR
 
 with warnings.catch_warnings():
     warnings.filterwarnings("ignore", "Using `httpx`")
@@ -154,6 +155,7 @@ def test_a_router_takes_only_the_apps_public_functions():
 
 def test_the_operators_paths_work_under_a_prefix(tmp_path, caplog):
     with local(program(bank(webhooks=True), f"sqlite:{tmp_path}")) as client:
+        client.headers.update(AS_OPERATOR)
         for path in [
             "health",
             "metrics",
@@ -175,18 +177,20 @@ def test_the_operators_paths_work_under_a_prefix(tmp_path, caplog):
 
 def test_a_mounted_console_ends_its_streams_so_that_the_server_can_stop():
     with local(program(bank())) as client:
-        assert "event: time" in client.get("/my/ops/console/live?of=/console").text
+        assert "event: time" in client.get("/my/ops/console/live?of=/console", headers=AS_OPERATOR).text
 
 
-def test_other_machines_reach_no_operators_path_unless_they_are_allowed(tmp_path):
+def test_visitors_reach_no_operators_path_unless_they_are_allowed(tmp_path):
     async def allow(request):
         return request.headers.get("operator") == "yes"
 
     with local(program(bank()), "192.0.2.1") as client:
         paths = ["", "health", "metrics", "backup", "console"]
-        assert {client.get(f"/my/ops/{path}").status_code for path in paths} == {403}
+        assert [client.get(f"/my/ops/{path}").status_code for path in paths] == [401, 403, 403, 403, 401]
     with local(program(bank())) as client:
-        assert client.post("/my/ops/backup", headers={"X-Forwarded-For": "192.0.2.1"}).status_code == 403
+        paths = ["health", "metrics", "events", "cluster", "console"]
+        assert [client.get(f"/my/ops/{path}").status_code for path in paths] == [200, 200, 403, 403, 401]
+        assert client.post("/my/ops/backup").status_code == 403
     with local(program(bank(), f"sqlite:{tmp_path}", allow), "192.0.2.1") as client:
         assert client.post("/my/ops/backup").status_code == 403
         assert client.post("/my/ops/backup", headers={"operator": "yes"}).status_code == 200
@@ -197,7 +201,7 @@ def test_the_operators_paths_reach_an_app_in_another_thread():
     with b.app.open("memory:"):
         client = local(program(b))
         assert client.post("/commands/register", json={"id": "ada"}).json()["reply"] == ADA
-        assert client.get("/my/ops/console").status_code == 200
+        assert client.get("/my/ops/console", headers=AS_OPERATOR).status_code == 200
 
 
 def test_results_can_have_aliases_without_being_serialized_twice():
@@ -247,4 +251,5 @@ def test_a_split_of_an_app_in_together_is_refused_with_the_reason():
     api = FastAPI(lifespan=first.lifespan("memory:", together=[App("second")]))
     api.mount("/ops", first.asgi())
     with local(api) as client:
+        client.headers.update(AS_OPERATOR)
         assert "together=" in client.post("/ops/cluster/split", json={"service": "second", "partitions": 2}).text

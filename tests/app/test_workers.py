@@ -38,7 +38,7 @@ def test_a_worker_serves_everything_and_applies_each_command_once_when_the_leade
             for id_ in "ada", "ben":
                 await client.post("/commands/register", json={"id": id_, "balance": "1000"})
             assert "/ops/console" in (await client.get("/ops/console")).text
-            assert (await client.get("/ops/console", headers={"X-Forwarded-For": "192.0.2.1"})).status_code == 403
+            assert (await client.get("/ops/console", auth=None)).status_code == 401
             assert (await client.post("/ops/backup")).status_code == 200
 
             async def pay(kills):

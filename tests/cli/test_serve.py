@@ -225,7 +225,7 @@ def test_traces_logs_and_metrics_go_by_otlp_to_where_the_standard_variable_says(
 
 def test_the_line_for_programs_is_json_and_nothing_else() -> None:
     with running("serve", SERVICE) as served:
-        assert set(served.started) == {"event", "service", "url", "engine", "partitions", "console"}
+        assert set(served.started) == {"event", "service", "url", "engine", "partitions", "console", "console_link"}
         assert served.started["console"] == f"{served.url}/console"
         assert json.dumps(served.started)
         assert served.process.stdout is not None

@@ -16,6 +16,7 @@ from tests import patient_httpx as httpx
 from tests.waiting import Wait
 
 JSON = {"accept": "application/json"}
+AS_ROOT = {"ropewalk-who": "root"}
 
 
 class Opened(NamedTuple):
@@ -41,8 +42,7 @@ class Opened(NamedTuple):
 
     async def invited(self, name: str, role: str) -> str:
         """Return the link that signs somebody in."""
-        headers = {"authorization": f"Bearer {self.console.key}", "ropewalk-who": "root"}
-        answer = await self.http.post("/console/users", json={"name": name, "role": role}, headers=headers)
+        answer = await self.http.post("/console/users", json={"name": name, "role": role}, headers=AS_ROOT)
         assert answer.status_code == 200, answer.text
         return str(answer.json()["link"])
 

@@ -182,7 +182,7 @@ def silent_proxy(to: str) -> Iterator[int]:
             if self.path.startswith("/console/live"):
                 self.send_error(503)
                 return
-            answer = httpx.get(f"{to}{self.path}")
+            answer = httpx.get(f"{to}{self.path}", auth=None)
             self.send_response(answer.status_code)
             self.send_header("Content-Type", answer.headers["content-type"])
             self.end_headers()
@@ -197,11 +197,10 @@ def silent_proxy(to: str) -> Iterator[int]:
         server.shutdown()
 
 
-def test_a_page_that_came_through_a_silent_proxy_warns_that_it_is_open(node: Running, page: Page) -> None:
-    with silent_proxy(node.url) as port:
-        warning = f"Everybody who can reach ops.example.org:{port} sees the console without a login."
-        show(page, f"http://ops.example.org:{port}/console/sagas")
-        arrive(page, f"document.querySelector('main').textContent.includes('{warning}')")
-        show(page, f"http://127.0.0.1:{port}/console/sagas")
-        arrive(page, "document.querySelector('h1').textContent === 'Sagas'")
-        assert "without a login" not in page.run("document.querySelector('main').textContent")
+def test_behind_a_silent_proxy_only_the_printed_link_opens_the_console(node: Running) -> None:
+    with silent_proxy(node.url) as port, opened("data:,") as page:
+        page.is_operator = False
+        page.ask("Page.navigate", url=f"http://127.0.0.1:{port}/console/sagas")
+        arrive(page, "document.querySelector('main')?.textContent.includes('ropewalk console link')")
+        page.ask("Page.navigate", url=node.started["console_link"])
+        arrive(page, "location.href.endsWith('/console') && !!document.querySelector('nav a[href$=nodes]')")

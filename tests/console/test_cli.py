@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from ropewalk.console.limits import ROWS_PAGE
-from ropewalk.console.local_key import key_at
+from ropewalk.net.security.local_key import key_at
 from ropewalk.storage.sqlite import partitions_in
 from tests import patient_httpx as httpx
 from tests.cli.running import asked, ropewalk, running
@@ -46,7 +46,7 @@ def test_users_and_actions_outlive_the_node_and_are_not_among_its_services(tmp_p
 def test_the_whole_action_log_can_be_saved() -> None:
     names = [f"user{number}" for number in range(ROWS_PAGE + 1)]
     with running("up", "coordination", "--engine", "memory:") as node:
-        headers = {"Authorization": f"Bearer {key_at(node.url).key}", "Accept": "application/json"}
+        headers = {"Ropewalk-Local-Key": key_at(node.url).key, "Ropewalk-Who": "root", "Accept": "application/json"}
         with httpx.Client(base_url=node.url, headers=headers) as http:
             for name in names:
                 http.post("/console/users", json={"name": name, "role": "viewer"}).raise_for_status()
@@ -64,10 +64,10 @@ def test_a_key_is_sent_to_no_proxy(monkeypatch: pytest.MonkeyPatch) -> None:
         assert asked(node, "console", "users") == []
 
 
-def test_without_a_node_there_is_no_key(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    # Nodes that other tests have killed leave their keys in the shared temporary folder, possibly for this port.
-    monkeypatch.setenv("TMPDIR", str(tmp_path))
-    with socket.create_server(("127.0.0.1", 0)) as other:
-        url = f"http://127.0.0.1:{other.getsockname()[1]}"
-        done = ropewalk("console", "invite", "ada", "--url", url)
-        assert (done.returncode, "Run this on the node's own machine" in done.stderr) == (1, True)
+def test_another_user_has_no_key_and_is_told_the_remedy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("ROPEWALK_LOCAL_KEY")
+    with running("up", "coordination", "--engine", "memory:") as node:
+        monkeypatch.setenv("TMPDIR", str(tmp_path))
+        for words in (("invite", "ada"), ("link",)):
+            done = ropewalk("console", *words, "--url", node.url)
+            assert (done.returncode != 0, "ROPEWALK_LOCAL_KEY" in done.stderr) == (True, True)

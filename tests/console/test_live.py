@@ -58,7 +58,7 @@ def test_a_page_that_is_gone_and_a_user_who_is_removed_are_told() -> None:
         ):
             heard = events(stream)
             await anext(heard)
-            key = {"authorization": f"Bearer {console.console.key}"}
+            key = {"ropewalk-who": "root"}
             await console.http.post("/console/users/remove", json={"name": "eve"}, headers=key)
             assert [event async for event in heard][-1] == ("end", "You are signed out")
 

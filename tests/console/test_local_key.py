@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from ropewalk.console import local_key
-from ropewalk.console.local_key import folder, kept_key, key_at
 from ropewalk.errors import Rejected
+from ropewalk.net.security import local_key
+from ropewalk.net.security.local_key import folder, kept_key, key_at
 
 URL = "http://127.0.0.1:8080"
 

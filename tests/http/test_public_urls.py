@@ -136,8 +136,8 @@ def test_the_console_at_a_public_url_needs_a_login_and_keeps_to_its_prefix() -> 
             serving(node, port=0, more=console.operations(), public_url=PUBLIC) as url,
             httpx.AsyncClient(base_url=url) as client,
         ):
-            assert (await client.get("/console")).status_code == 404
-            key = {"authorization": f"Bearer {console.key}"}
+            assert (await client.get("/console", auth=None)).status_code == 401
+            key = {"ropewalk-who": "root"}
             link = (await client.post("/console/users", json={"name": "ada", "role": "admin"}, headers=key)).json()[
                 "link"
             ]

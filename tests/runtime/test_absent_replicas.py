@@ -240,7 +240,7 @@ async def test_a_worker_backs_up_purges_and_rewinds_the_partitions_of_the_others
     async with AsyncExitStack() as stack:
         nodes = []
         for number in range(2):
-            worker = Worker(number, 2, [service], rpc=rpc, barrier=lambda _: passed(0), homes={}, secret="")
+            worker = Worker(number, 2, [service], rpc=rpc, barrier=lambda _: passed(0), homes={})
             clock = GuardedClock(lambda: true_ns() + wrong_ns, uptime_ns=true_ns)
             opening = open_nodes([service], MemoryEngine(), clock_ns=clock, worker=worker, check=False)
             nodes.append((await stack.enter_async_context(opening))[service.name])

@@ -156,7 +156,7 @@ async def test_each_worker_leads_its_share_of_the_new_partitions_also_if_it_star
     service, engine, rpc = app.service(), MemoryEngine(), MemoryRpcTransport()
 
     async def start(number):
-        worker = Worker(number, 3, [service], rpc=rpc, barrier=lambda _: passed(0), homes={}, secret="")
+        worker = Worker(number, 3, [service], rpc=rpc, barrier=lambda _: passed(0), homes={})
         opening = partial(open_nodes, clock_ns=virtual_loop().now_ns, check=False, worker=worker)
         return (await stack.enter_async_context(opening([service], engine)))[app.name]
 

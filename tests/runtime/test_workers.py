@@ -30,7 +30,7 @@ async def _no_wait(_):
 
 def _workers(count, services):
     rpc = MemoryRpcTransport()
-    return [Worker(n, count, services, rpc=rpc, barrier=_no_wait, homes={}, secret="") for n in range(count)]
+    return [Worker(n, count, services, rpc=rpc, barrier=_no_wait, homes={}) for n in range(count)]
 
 
 @pytest.mark.parametrize("count", [2, 3, 5, 16])

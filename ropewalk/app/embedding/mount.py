@@ -3,9 +3,9 @@
 It removes the prefix from the path, notes it in the scope for links, and passes the request to the app's backend.
 
 Promise:    no command, query or job can be called through it, unless `imports` is set, and only a verified operator
-            can start a workflow; callers on other machines reach nothing, unless `allow` or the app's access folder
-            admits them.
-Not given:  telling a local caller from a local proxy that adds no forwarding header.
+            can start a workflow; all but health and metrics need the local key, unless `allow` or the app's access
+            folder admits the caller.
+Not given:  for health and metrics, telling a local caller from a local proxy that adds no forwarding header.
 Checked by: tests/app/test_web.py
 """
 
@@ -23,14 +23,15 @@ from starlette.types import Receive, Scope, Send
 from ropewalk.app.callables.calls.functions import Backend
 from ropewalk.app.node.local_backend import EmbeddedBackend
 from ropewalk.errors import RopewalkError
+from ropewalk.http.authorization import ALLOWED
 from ropewalk.http.problems import Problem, no_such_path, problem_response
-from ropewalk.http.public_urls import FORWARDING_HEADERS, MOUNTED, service_link
+from ropewalk.http.public_urls import MOUNTED, is_forwarded, service_link
 from ropewalk.net.urls import is_local_host
 
 Allow = Callable[[Request], bool | Awaitable[bool]]
 
 _HIDDEN: Final = frozenset({"commands", "imports", "queries", "job-runs", "workflow-runs", "docs", "openapi.json"})
-_OF_PROXIES: Final = FORWARDING_HEADERS | {b"x-forwarded-for", b"x-real-ip", b"via"}
+_MONITORING: Final = ("/health", "/metrics")
 
 
 class Mount:
@@ -51,7 +52,7 @@ class Mount:
         first = inner["path"].split("/")[1]
         try:
             backend = self._backend()
-            await self._check_allowed(Request(scope), backend)
+            await self._check_allowed(Request(scope), inner, backend)
             if inner["path"] == "/":
                 await RedirectResponse(service_link(inner, "/console"))(scope, receive, send)
                 return
@@ -70,20 +71,19 @@ class Mount:
         except RopewalkError as error:
             await problem_response(error)(scope, receive, send)
 
-    async def _check_allowed(self, request: Request, backend: Backend) -> None:
-        if self._allow is None and _is_guarded(backend):
-            return
-        answer = (self._allow or self._is_local)(request)
-        if not (await answer if inspect.isawaitable(answer) else answer):
-            detail = (
-                "This path is for operators: by default, callers on this machine. To admit others, open the app with "
-                "`access=FOLDER`, or use `app.asgi(allow=…)` or `app.wsgi(…, allow=…)`."
-            )
-            raise Problem(HTTPStatus.FORBIDDEN, "forbidden", detail)
+    async def _check_allowed(self, request: Request, inner: Scope, backend: Backend) -> None:
+        """Mark a request that needs no local key. The node, which may be another process, checks the others."""
+        if self._allow is not None:
+            answer = self._allow(request)
+            if not (await answer if inspect.isawaitable(answer) else answer):
+                raise Problem(HTTPStatus.FORBIDDEN, "forbidden", "This path is for operators.")
+            inner[ALLOWED] = True
+        elif not _is_guarded(backend) and inner["path"] in _MONITORING and self._is_local(request):
+            inner[ALLOWED] = True
 
     def _is_local(self, request: Request) -> bool:
         """Return True for a caller on this machine, or in this process, that shows no sign of a proxy."""
-        if request.client is None or any(name in _OF_PROXIES for name, _ in request.scope["headers"]):
+        if request.client is None or is_forwarded(request.scope):
             return False
         try:
             ip_address(request.client.host)

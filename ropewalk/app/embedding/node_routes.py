@@ -6,14 +6,17 @@ Checked by: tests/app/test_web.py
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
-from contextlib import AsyncExitStack, asynccontextmanager
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
 from ipaddress import ip_address
 from typing import TYPE_CHECKING
+from urllib.parse import urlsplit
 
 from starlette.types import Receive, Scope, Send
 
 from ropewalk.host.tasks import open_tasks
+from ropewalk.net.security.local_key import announced_key
+from ropewalk.net.urls import is_local_host
 from ropewalk.runtime.node import Node
 from ropewalk.storage.engine import Engine
 
@@ -28,13 +31,14 @@ class NodeRoutes:
         self._node, self._engine = node, engine
         self._is_wanted, self._is_ready, self._is_over = asyncio.Event(), asyncio.Event(), asyncio.Event()
         self._edge: Edge
-        self._inviting: Callable[[str], None] | None = None
+        self._keys = ExitStack()
+        self._urls: dict[bool, str] = {}
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Answer one request, on the node's event loop."""
         await self.start()
-        if self._inviting is not None and (url := _url_of(scope)):
-            # Only a request tells where the server listens, which is where `ropewalk console` looks for the key.
+        if url := _url_of(scope):
+            # Only a request tells where the server listens, which is where commands look for the key.
             self.announce(url)
         await self._edge(scope, receive, send)
 
@@ -44,10 +48,11 @@ class NodeRoutes:
         await self._is_ready.wait()
 
     def announce(self, url: str) -> None:
-        """Let `ropewalk console` invite users at this URL. Only the first call after `start` counts."""
-        inviting, self._inviting = self._inviting, None
-        if inviting is not None:
-            inviting(url)
+        """Let this user's commands find the local key at this URL. The first counts, and the first on loopback."""
+        is_loopback = is_local_host(urlsplit(url).hostname or "")
+        if True not in self._urls and is_loopback not in self._urls:
+            self._urls[is_loopback] = url
+            self._keys.enter_context(announced_key(url, is_guarded=self._node.access is not None))
 
     def close(self) -> None:
         """Abort the long polls of routes that have started."""
@@ -65,8 +70,7 @@ class NodeRoutes:
             console = await stack.enter_async_context(console_on(nodes, self._engine)) if has_console() else None
             edge = self._edge = Edge(self._node, more=console.operations() if console else ())
             stack.callback(edge.close)
-            if console is not None:
-                self._inviting = lambda url: stack.enter_context(console.inviting(url))
+            stack.enter_context(self._keys)
             self._is_ready.set()
             await self._is_over.wait()
 

@@ -108,7 +108,7 @@ def demo(
 ) -> None:
     """Check that there is disk space and a port, and run a demonstration."""
     click.get_current_context().with_resource(without_proxies())
-    click.get_current_context().with_resource(without_access())
+    click.get_current_context().with_resource(without_access(opens_consoles=True))
     system, chosen, options = _OFFERED[what]
     run = chosen.run
     if node_count == "3":

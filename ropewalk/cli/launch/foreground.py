@@ -29,6 +29,7 @@ from ropewalk.app.node.router.node_server import serving_with_links
 from ropewalk.cli.launch.processes import stop_signal
 from ropewalk.cli.launch.workers import Supervisor, check_workers
 from ropewalk.cli_toolkit.terminal import open_console, reporting, say
+from ropewalk.console.access import console_link
 from ropewalk.console.application import CONSOLE_VARIABLE, console_on, has_console
 from ropewalk.console.markup import ROOT
 from ropewalk.core.mailbox import Retention
@@ -39,6 +40,7 @@ from ropewalk.http.budgets import Budgets
 from ropewalk.http.limits import IDLE_S
 from ropewalk.http.protocol.connections import ConnectionBounds
 from ropewalk.net.listener import open_listener
+from ropewalk.net.security.local_key import own_key
 from ropewalk.net.urls import without_password
 from ropewalk.observability.logs import TextFormatter
 from ropewalk.runtime.cluster import Placement
@@ -134,7 +136,7 @@ class Started(msgspec.Struct, frozen=True, omit_defaults=True):
     """The object that `--json` prints when a service is ready.
 
     `beside` maps the names of its extra listeners, if any, to their addresses. `console` is the console's address, if
-    the node has one.
+    the node has one, and `console_link` opens it without a login.
     """
 
     event: str
@@ -144,6 +146,7 @@ class Started(msgspec.Struct, frozen=True, omit_defaults=True):
     partitions: int
     beside: Mapping[str, str] = {}
     console: str = ""
+    console_link: str = ""
 
 
 ExtraListener = Callable[[ServiceHandle], AbstractAsyncContextManager[str]]
@@ -170,7 +173,9 @@ def run_services(
     serving fails.
     """
     with reporting():
-        Budgets()  # An invalid variable is reported once, and before anything is stored.
+        # An invalid variable is reported once, and before anything is stored.
+        Budgets()
+        own_key()
         set_cache_budget(place.cache_mb, workers=place.workers)
         for add_feature in place.features:
             services = [add_feature(services[0]), *services[1:]]
@@ -379,16 +384,15 @@ async def _serving(
                 listens=listens,
             )
         )
-        if console and (worker is None or worker.number == 0):
-            stack.enter_context(console.inviting(url))
         first = nodes[services[0].name]
         opening = {name: await stack.enter_async_context(opened(first)) for name, opened in beside.items()}
         ports = {name: where for name, where in opening.items() if where}
         await stack.enter_async_context(short_collections(lambda: first.cluster.partitions))
         urls = {name: f"{url}/{name}" if len(nodes) > 1 else url for name in nodes}
         address, shown = f"{place.public_url or url}{ROOT}" if console else "", without_password(place.engine)
+        link = console_link(address, own_key()) if address and not place.access else address
         started = [
-            Started("started", name, urls[name], shown, len(node.partitions), ports, address)
+            Started("started", name, urls[name], shown, len(node.partitions), ports, address, link)
             for name, node in nodes.items()
         ]
         yield url, started
@@ -471,9 +475,9 @@ def _announce(started: Sequence[Started], url: str, *, data: Callable[[str], str
     for each in started:
         where = (each.url, "cyan"), f", data in {each.engine}{data(each.service)}"
         console.print(Text.assemble((each.service, "bold"), " is up on ", *where))
-    for address in (started[0].console, *(f"{url}/{page}" for page in PAGES)):
+    for address in (started[0].console_link, *(f"{url}/{page}" for page in PAGES)):
         if address:
-            console.print(f"  {address}")
+            console.print(f"  {address}", soft_wrap=True)
     for name, address in started[0].beside.items():
         console.print(f"  {name} on {address}")
     console.print("Ctrl-C stops it", style="dim")

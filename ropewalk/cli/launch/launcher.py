@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from ropewalk.cli.launch.supervisor import ROPEWALK, Running, keep_running
 from ropewalk.host.tasks import Tasks, open_tasks
+from ropewalk.net.security.local_key import share_key
 from ropewalk.testing.cluster import clock_skew
 
 if TYPE_CHECKING:
@@ -95,6 +96,7 @@ async def launch(
 
     With `as_json`, each restart is reported on standard output. `access` is the processes' access folder.
     """
+    share_key()
     async with open_tasks() as tasks:
         launcher = Launcher(folder, tasks, stopped, as_json=as_json, skew_s=None)
         if access is not None and access.settings.tls:

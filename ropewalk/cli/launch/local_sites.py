@@ -111,7 +111,7 @@ async def _run(
                 say(msgspec.json.encode({"event": "started", "sites": sites}))
             else:
                 for site in sites:
-                    say(f"{site.name} is up on {site.url}{site.console and f', console on {site.console}'}")
+                    say(f"{site.name} is up on {site.url}{site.console and f', console on {site.console_link}'}")
                 say(f"While they run, their logs are in {logs}.")
                 say("Cut a link with `ropewalk sites cut site1 site2`. Ctrl-C stops all.")
 

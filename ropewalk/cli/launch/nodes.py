@@ -212,6 +212,9 @@ async def _show(
 ) -> None:
     """Show each node's leaderships until `stopped` is set: live on a terminal, otherwise once."""
     console = open_console()
+    if is_live and nodes[0].console:
+        # The table's caption would wrap the link.
+        console.print(f"{nodes[0].console_link} shows all.", soft_wrap=True)
     async with AsyncExitStack() as stack:
         clients = [await stack.enter_async_context(client_of(each, access, timeout_s=2.0)) for each in nodes]
         if is_live and console.is_terminal:
@@ -239,8 +242,7 @@ async def _members(clients: Sequence[httpx.AsyncClient]) -> Mapping[str, Any] | 
 
 
 def _table(nodes: Sequence[Running], members: Mapping[str, Any] | None) -> Table:
-    shows = f"{nodes[0].console} shows all. " if nodes[0].console else ""
-    told = f"{shows}kill -9 a process to see it. Ctrl-C stops all."
+    told = "kill -9 a process to see it. Ctrl-C stops all."
     if members is None:
         told += f" To see who leads, set {API_KEY_VARIABLE} before the start."
     table = Table("node", "URL", "process", "leads", caption=told)

@@ -18,9 +18,10 @@ import click
 
 from ropewalk.cli.launch.nodes import words_of
 from ropewalk.cli.launch.processes import stop_signal
-from ropewalk.cli_toolkit.terminal import say
+from ropewalk.cli_toolkit.terminal import reporting, say
 from ropewalk.host.system import end_with_parent
 from ropewalk.host.tasks import is_set_within
+from ropewalk.net.security.local_key import share_key
 
 _POLL_S: Final = 0.3
 _SKIPPED: Final = frozenset({"__pycache__", "node_modules"})
@@ -38,6 +39,8 @@ def reloading(command: Callable[..., None]) -> Callable[..., None]:
         elif options["workers"] != 1:
             raise click.UsageError("--reload restarts one process. Leave out --workers, or --reload.")
         else:
+            with reporting():
+                share_key()
             asyncio.run(_supervise(words_of(click.get_current_context(), but={"reload"})(0), Path.cwd()))
 
     help_ = "For development: restart when a Python file in the current folder changes."

@@ -29,12 +29,13 @@ _LOG_SHOWN: Final = 2_000
 
 
 class Running(msgspec.Struct):
-    """A supervised server process. `pid` is 0 while it is down. `console` is its console's address, if any."""
+    """A supervised server process. `pid` is 0 while it is down. It has a console if `console` is set."""
 
     name: str
     url: str
     pid: int = 0
     console: str = ""
+    console_link: str = ""
 
     def send(self, sent: signal.Signals) -> None:
         """Send a signal to the process, if there is one."""
@@ -48,6 +49,7 @@ class _Ready(msgspec.Struct):
     """The fields read from the JSON line that a process prints when it is ready."""
 
     console: str = ""
+    console_link: str = ""
 
 
 async def keep_running(
@@ -73,7 +75,8 @@ async def keep_running(
             await process.wait()
             raise NotAccepted(f"{node.name} did not start: {last_words(log)}")
         with suppress(msgspec.DecodeError):
-            node.console = msgspec.json.decode(said_ready or b"{}", type=_Ready).console
+            said = msgspec.json.decode(said_ready or b"{}", type=_Ready)
+            node.console, node.console_link = said.console, said.console_link
         if ready.is_set() and as_json:
             say(msgspec.json.encode({"event": "node", **msgspec.structs.asdict(node)}))
         ready.set()

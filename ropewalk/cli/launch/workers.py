@@ -17,7 +17,6 @@ import asyncio
 import gc
 import logging
 import os
-import secrets
 import select
 import signal
 import sys
@@ -129,7 +128,6 @@ class Supervisor:
         self.has_started = False
         self.services, self._count, self._folder = services, count, folder.absolute()
         self._pid = os.getpid()
-        self._secret = secrets.token_urlsafe()
         self._sizes: Mapping[str, ServiceSize] = {}
         self._started, self._stopping = _Latch(), _Latch()
         self._stages = {stage: _Latch() for stage in Stage}
@@ -203,7 +201,6 @@ class Supervisor:
                 barrier=self._barrier,
                 homes={name: each.homes for name, each in self._sizes.items()},
                 logs={name: each.logs for name, each in self._sizes.items()},
-                secret=self._secret,
             )
 
     def leave_stages(self) -> None:

@@ -63,14 +63,6 @@ if (live && document.body.hasAttribute("data-live")) {
   const telling = setInterval(tell, 1000)
 }
 
-// The node took this for a request from its own machine. The address says that it came through a proxy.
-if (document.body.hasAttribute("data-open") && !/^(.+\.)?localhost$|^127\.|^\[::1\]$/.test(location.hostname)) {
-  const warning = document.createElement("p")
-  warning.className = "told failed"
-  warning.textContent = `Everybody who can reach ${location.host} sees the console without a login. Start the node with ROPEWALK_CONSOLE_HOSTS=${location.host} to end that.`
-  document.getElementById("main").prepend(warning)
-}
-
 function replacedMenu(html) {
   const menu = document.querySelector("nav")
   if (menu.contains(document.activeElement)) return

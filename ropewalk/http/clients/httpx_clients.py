@@ -11,16 +11,19 @@ Checked by: tests/access/test_clients.py, tests/cli/test_client.py, tests/http/t
 import os
 import socket
 import ssl
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Generator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import Final
+from urllib.request import getproxies
 
 import httpx
 
 from ropewalk.errors import Rejected
 from ropewalk.net.proxies import NO_PROXY_MOUNTS
+from ropewalk.net.security.local_key import LOCAL_KEY_HEADER, configured_key, key_at
 from ropewalk.net.security.trust_store import tls_context_for
 from ropewalk.net.urls import without_password
 
@@ -28,7 +31,7 @@ API_KEY_VARIABLE: Final = "ROPEWALK_API_KEY"
 CA_VARIABLE: Final = "ROPEWALK_CA"
 CLIENT_CERT_VARIABLE: Final = "ROPEWALK_CLIENT_CERT"
 
-ACCESS_PROBLEMS: Final = frozenset({"not_signed_in", "bad_credential", "may_not", "foreign_host"})
+ACCESS_PROBLEMS: Final = frozenset({"not_signed_in", "bad_credential", "may_not", "foreign_host", "needs_local_key"})
 """The problems with which access control answers 401 and 403."""
 
 _PROBE_S: Final = 1.0
@@ -91,16 +94,64 @@ WITHOUT_KEY: Final = ClientCredentials(api_key="")
 """For a URL that the user has not named, such as another site's. A server could reuse a key, but no certificate."""
 
 
+class OperatorAuth(httpx.Auth):
+    """httpx's `auth` that adds the local key of the node at `url` to its other credentials.
+
+    A server that forwards requests must not use it: its callers would become operators.
+    """
+
+    def __init__(self, url: str, credentials: ClientCredentials = FROM_ENVIRONMENT) -> None:
+        self._url = httpx.URL(url)
+        self._login, self._authorize = login_of(url), credentials.auth(url)
+        # Like an API key, it is only for a service that the user has named.
+        self._configured = None if credentials is WITHOUT_KEY else configured_key()
+
+    def auth_flow(self, request: httpx.Request) -> Generator[httpx.Request, httpx.Response, None]:
+        """Send a request with the key. A mounted app stores its key at its first request, so that is repeated."""
+        if self._login is not None:
+            request = next(self._login.auth_flow(request))
+        elif self._authorize is not None:
+            request = self._authorize(request)
+        if _origin(request.url) != _origin(self._url):
+            yield request
+            return
+        sent = self._add_key(request)
+        response = yield request
+        is_repeatable = isinstance(request.stream, httpx.ByteStream)
+        if wants_local_key(response) and is_repeatable and self._add_key(request) != sent:
+            yield request
+
+    def _add_key(self, request: httpx.Request) -> str | None:
+        key = self._configured
+        with suppress(Rejected):
+            own = key_at(str(self._url))
+            address = httpx.URL(own.url).host
+            # A proxy would read the key.
+            is_direct = address in ("127.0.0.1", "::1") or not getproxies().keys() - {"no"}
+            if is_direct and self._url.scheme == "http" and self._url.host in (address, "localhost", "0.0.0.0"):
+                # `localhost` may also lead to a program of another user.
+                request.url, key = request.url.copy_with(host=address), own.key
+        if key is not None:
+            request.headers[LOCAL_KEY_HEADER] = key
+        return key
+
+
+def wants_local_key(response: httpx.Response) -> bool:
+    """Return True if a node has refused a request for want of its local key."""
+    return response.is_client_error and response.headers.get("www-authenticate") == LOCAL_KEY_HEADER
+
+
 def async_http_client(
     url: str = "",
     *,
     timeout: float | httpx.Timeout,
     trusted: ssl.SSLContext | None = None,
     credentials: ClientCredentials = FROM_ENVIRONMENT,
+    is_operator: bool = False,
 ) -> httpx.AsyncClient:
     """Return an async httpx client for the service at `url`. Without a URL it is for any, and has no credential.
 
-    `trusted` replaces the certificates of `credentials`.
+    `trusted` replaces the certificates of `credentials`. A client that `is_operator` also sends the local key.
     """
     verify = trusted or (credentials.tls_context(url) if url else True)
     return httpx.AsyncClient(
@@ -108,7 +159,7 @@ def async_http_client(
         timeout=timeout,
         mounts=NO_PROXY_MOUNTS,
         verify=verify,
-        auth=login_of(url) or credentials.auth(url),
+        auth=OperatorAuth(url, credentials) if is_operator else login_of(url) or credentials.auth(url),
     )
 
 
@@ -116,19 +167,17 @@ def http_client(
     url: str,
     *,
     headers: Mapping[str, str] | None = None,
-    trust_env: bool = True,
     credentials: ClientCredentials = FROM_ENVIRONMENT,
 ) -> httpx.Client:
-    """Return a blocking client of the service at `url`. Give each request a timeout: the client has none."""
-    verify = credentials.tls_context(url, trust_env=trust_env)
+    """Return an operator's blocking client of the service at `url`. Give each request a timeout: it has none."""
+    verify = credentials.tls_context(url)
     return httpx.Client(
         base_url=without_login(url),
         mounts=NO_PROXY_MOUNTS,
         verify=verify,
-        auth=login_of(url) or credentials.auth(url),
+        auth=OperatorAuth(url, credentials),
         timeout=None,
         headers=headers,
-        trust_env=trust_env,
     )
 
 

@@ -18,7 +18,7 @@ import threading
 import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
-from functools import lru_cache
+from functools import lru_cache, partial
 from http import HTTPStatus
 from types import GenericAlias
 from typing import Any, Final, Generic, TypeVar, cast
@@ -35,11 +35,13 @@ from ropewalk.host.tasks import open_tasks
 from ropewalk.http.clients.connection_pool import ConnectionPool, Http
 from ropewalk.http.clients.httpx_clients import (
     FROM_ENVIRONMENT,
+    WITHOUT_KEY,
     ClientCredentials,
     async_http_client,
     may_need_tls,
     tls_mismatch,
     tls_needed,
+    wants_local_key,
 )
 from ropewalk.http.clients.plain_client import PlainClient, is_direct, is_plain
 from ropewalk.http.clients.portable_client import PortableClient
@@ -214,6 +216,7 @@ class HttpTarget:
         self._now_s = asyncio.get_running_loop().time
         self._has_answered = False
         self._credentials = credentials
+        self._keyless = self.connections
 
     async def send(self, request: HttpRequest, *, deadline: Deadline) -> httpx.Response:
         """Send a request and return its successful response.
@@ -230,8 +233,12 @@ class HttpTarget:
             raise NotAccepted(f"The deadline is too close to ask {self.name}. Nothing was sent.")
         if request.key:
             _check_key(request.key)
+        connections = self.connections
         response = await (self._first_answer if request.may_repeat else self._ask)(request, until)
         if not response.is_success:
+            if wants_local_key(response) and self._use_local_key(connections):
+                await connections.close()
+                return await self.send(request, deadline=deadline)
             error = error_of(response)
             raise Rejected(str(error)) if request.is_optional and isinstance(error, ForeignAnswer) else error
         return response
@@ -245,7 +252,19 @@ class HttpTarget:
 
     async def close(self) -> None:
         """Close the idle connections."""
+        await self._keyless.close()
         await self.connections.close()
+
+    def _use_local_key(self, refused: ConnectionPool) -> bool:
+        """Change to the slower connections that send the local key. Return False if that can't help."""
+        if refused is not self._keyless or self._credentials is WITHOUT_KEY:
+            return False
+        if self.connections is refused:
+            timeout = httpx.Timeout(None, connect=_CONNECT_S)
+            self.connections = ConnectionPool(
+                partial(async_http_client, self.url, timeout=timeout, credentials=self._credentials, is_operator=True)
+            )
+        return True
 
     async def _first_answer(self, request: HttpRequest, until: Deadline) -> httpx.Response:
         """Send a hedged request: add a new connection whenever the earlier ones are silent for too long.

@@ -38,7 +38,7 @@ from ropewalk.app.node.serving.routes import path_of
 from ropewalk.core.partitioning import count_of
 from ropewalk.core.release_skew import RELEASE
 from ropewalk.http.protocol.connections import ConnectionBounds, Connections
-from ropewalk.http.server import accepting, listening_url, node_connections
+from ropewalk.http.server import accepting, listening_url, node_connections, reachable_at
 from ropewalk.net.listener import open_listener
 from ropewalk.net.unix_sockets import short_address
 from ropewalk.net.urls import is_local_host
@@ -70,11 +70,8 @@ async def serving_with_links(
         accept: Callable[[], asyncio.Protocol]
         acceptor = _LinkAcceptor(nodes, connections, edge)
         if link_path is None and not listens:
-            url = listening_url((host, port), connections)
-            for each in nodes.values():
-                each.cluster.url = url
             stack.callback(edge.close)
-            yield url
+            yield stack.enter_context(reachable_at(nodes, listening_url((host, port), connections)))
             return
         if link_path is None:
             connections.other_protocol = acceptor.take_over
@@ -87,10 +84,7 @@ async def serving_with_links(
                 listener.bind(address)
             stack.callback(link_path.unlink, missing_ok=True)
         async with accepting(listener, accept, connections, edge.close):
-            url = listening_url((host, port), connections)
-            for each in nodes.values():
-                each.cluster.url = url
-            yield url
+            yield stack.enter_context(reachable_at(nodes, listening_url((host, port), connections)))
 
 
 class _LinkAcceptor:

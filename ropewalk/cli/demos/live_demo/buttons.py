@@ -16,8 +16,8 @@ from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
 from starlette.types import Receive, Scope, Send
 
-from ropewalk.console.access import is_from_here
 from ropewalk.errors import Rejected
+from ropewalk.http.public_urls import is_forwarded
 
 
 class Buttons:
@@ -43,7 +43,7 @@ class Buttons:
         if request.method != "POST":
             return Response(status_code=HTTPStatus.METHOD_NOT_ALLOWED, headers={"allow": "POST"})
         # The exact origin rules out other sites, rebound DNS names, and pages on other local ports.
-        if not is_from_here(request) or request.headers.get("origin") not in self._origins:
+        if is_forwarded(request.scope) or request.headers.get("origin") not in self._origins:
             refusal = "The buttons work only on the demonstration's machine, at the link that it has printed."
             return PlainTextResponse(refusal, HTTPStatus.FORBIDDEN)
         action, _, node = request.scope["path"].removeprefix("/").partition("/")

@@ -15,10 +15,10 @@ from typing import Final, NamedTuple
 from ropewalk.cli.launch.supervisor import last_words
 from ropewalk.console.demo_charts import Meter
 from ropewalk.console.demo_diagram import Box, NodeState
-from ropewalk.console.local_key import forget_key
 from ropewalk.errors import NotAccepted
 from ropewalk.host.system import end_with_parent
 from ropewalk.host.tasks import open_tasks
+from ropewalk.net.security.local_key import forget_key
 
 _READ_BYTES: Final = 2**16
 

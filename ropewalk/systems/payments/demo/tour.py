@@ -91,8 +91,7 @@ async def _tour(console: Console, *, port: int, entries: int, seconds: float, st
             if stays:
                 _show_pages(console, url)
                 # Until Ctrl-C, which is the usual end from here on; before, it breaks off what is being shown.
-                with pages.inviting(url):
-                    await stop_signal().wait()
+                await stop_signal().wait()
             console.print("Stopping, and deleting its data.")
 
 

@@ -118,7 +118,7 @@ def test_without_access_control_only_local_callers_are_admitted(app):
         assert [status_of(mount, HTTP_HOST=each) for each in ("[::1]:80", "shop.example.com")] == [200, 403]
         for hidden_proxy in {"SERVER_PROTOCOL": "HTTP/1.0"}, {"waitress.client_disconnected": bool}:
             assert status_of(mount, **hidden_proxy) == 403
-            assert status_of(app.wsgi(site, allow=lambda _: True), PATH_INFO="/ops/console", **hidden_proxy) == 404
+            assert status_of(app.wsgi(site, allow=lambda _: True), PATH_INFO="/ops/console", **hidden_proxy) == 401
 
 
 def test_allow_runs_in_the_servers_thread_or_is_awaited(app):

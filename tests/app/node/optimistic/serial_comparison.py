@@ -95,7 +95,7 @@ async def _run(app, setup, batches, *, is_optimistic):
         stack.callback(APP_ATTEMPTS.pop, service.name, None)
         nodes = []
         for number in range(2):
-            worker = Worker(number, 2, [service], rpc=rpc, barrier=no_wait, homes={}, secret="")
+            worker = Worker(number, 2, [service], rpc=rpc, barrier=no_wait, homes={})
             opening = open_nodes([service], open_engine("memory:"), clock_ns=clock_ns, worker=worker, check=False)
             nodes.append((await stack.enter_async_context(opening))[service.name])
         leader, sender = nodes

@@ -186,7 +186,7 @@ async def _simulate(random, has_faults, mix, batches, load):
         patches.setattr(StoreCopy, "catch_up", faulty_catch_up)
         nodes = []
         for number in range(WORKERS):
-            worker = Worker(number, WORKERS, [service], rpc=rpc, barrier=no_wait, homes={}, secret="")
+            worker = Worker(number, WORKERS, [service], rpc=rpc, barrier=no_wait, homes={})
 
             def clock_ns(number=number):
                 return loop.now_ns() + skews_ns[number]

@@ -19,6 +19,7 @@ import pytest
 from ropewalk.access import create_access_folders
 from tests.app.node.optimistic import bank
 from tests.cli.running import ropewalk, running
+from tests.local_key import AS_OPERATOR
 from tests.soak import nodes
 from tests.waiting import Wait
 
@@ -39,7 +40,7 @@ def new_client(service, **settings):
 
 
 def settled(client, method, path, **request):
-    wait, headers = Wait(path), {"Idempotency-Key": f"{next(KEYS)}"} if path.startswith("/commands") else {}
+    wait, headers = Wait(path), {"Idempotency-Key": f"{next(KEYS)}"} if path.startswith("/commands") else AS_OPERATOR
     while True:
         try:
             if (response := client.request(method, path, headers=headers, **request)).status_code not in (503, 504):

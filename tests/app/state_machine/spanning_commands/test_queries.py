@@ -128,7 +128,7 @@ async def running(app, layout, engine=None):
             async with start(engine):
                 pass
         for number in range(LAYOUTS.index(layout) + 1):
-            worker = Worker(number, 2, [service], rpc=rpc, barrier=lambda _: asyncio.sleep(0), homes={}, secret="")
+            worker = Worker(number, 2, [service], rpc=rpc, barrier=lambda _: asyncio.sleep(0), homes={})
             if layout == "cluster":
                 opening = start(shared.engine(), placement=Placement(replicas=2))
             else:

@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, BinaryIO
 
+from ropewalk.net.security.local_key import LOCAL_KEY_HEADER, own_key
 from ropewalk.net.unix_sockets import SHORT_TEMPORARY_FOLDER
 
 _OPTIONS = (
@@ -42,6 +43,8 @@ class Page:
         self._session: dict[str, str] = {}
         self.requests: list[str] = []
         self.errors: list[str] = []
+        self.is_operator = True
+        """Whether it sends the local key, once it is sent to a console."""
         target = self.ask("Target.createTarget", url="about:blank")["targetId"]
         session = self.ask("Target.attachToTarget", targetId=target, flatten=True)["sessionId"]
         self._session = {"sessionId": session}
@@ -49,6 +52,9 @@ class Page:
 
     def ask(self, method: str, **parameters: object) -> Any:
         """Send a command; return its result."""
+        if method == "Page.navigate":
+            has_key = self.is_operator and "/console" in str(parameters["url"])
+            self.ask("Network.setExtraHTTPHeaders", headers={LOCAL_KEY_HEADER: own_key()} if has_key else {})
         self._sent += 1
         message = {"id": self._sent, "method": method, "params": parameters, **self._session}
         self._commands.write(json.dumps(message).encode() + b"\0")

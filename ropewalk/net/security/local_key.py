@@ -1,19 +1,22 @@
-"""The local key that authenticates `ropewalk console`, in a file that only the node's user can read.
+"""The local key, which makes its holder an operator of a node without access control.
 
     ropewalk-1000/8080.key        the key of the node on port 8080, in the temporary folder while the node runs
 
-As in tmux, the folder must belong to this user and be closed to everyone else.
+Only the node's user can read that file. As in tmux, the folder must belong to this user and be closed to everyone
+else. ROPEWALK_LOCAL_KEY replaces the random key, for callers that can't read the file.
 
-Checked by: tests/console/test_local_key.py
+Promise:    a key from a file is sent only to the address on which its node listens.
+Checked by: tests/console/test_local_key.py, tests/http/test_operators.py
 """
 
+import logging
 import os
 import secrets
 import socket
 import stat
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -21,6 +24,16 @@ from urllib.parse import urlsplit
 
 from ropewalk.errors import Rejected
 
+LOG = logging.getLogger("ropewalk")
+
+LOCAL_KEY_VARIABLE: Final = "ROPEWALK_LOCAL_KEY"
+LOCAL_KEY_HEADER: Final = "Ropewalk-Local-Key"
+"""The request header with the key. A refusal for want of the key has the same word as its `WWW-Authenticate`."""
+
+_RANDOM_KEY: Final = secrets.token_urlsafe(32)
+"""Made at import, so that forked workers share it."""
+
+_KEY_CHARS_MIN: Final = 16
 _PORTS: Final = {"http": 80, "https": 443}
 _HERE: Final = ("127.0.0.1", "localhost", "::1")
 _EVERYWHERE: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}
@@ -32,6 +45,45 @@ class NodeKey(NamedTuple):
 
     url: str
     key: str
+
+
+def configured_key() -> str | None:
+    """Return the key in ROPEWALK_LOCAL_KEY, or None if that is unset. Raises Rejected for an empty or weak one."""
+    key = os.environ.get(LOCAL_KEY_VARIABLE)
+    if key is None:
+        return None
+    key = key.strip()
+    if len(key) < _KEY_CHARS_MIN or not (key.isascii() and key.isprintable()):
+        raise Rejected(
+            f"Invalid {LOCAL_KEY_VARIABLE}. Use at least {_KEY_CHARS_MIN} random ASCII characters, as `openssl rand "
+            "-hex 32` prints, or unset the variable."
+        )
+    return key
+
+
+def own_key() -> str:
+    """Return the local key of this process's nodes."""
+    return configured_key() or _RANDOM_KEY
+
+
+def share_key() -> None:
+    """Give this process's key to its children, so that a link to their console outlives their restarts."""
+    os.environ[LOCAL_KEY_VARIABLE] = own_key()
+
+
+@contextmanager
+def announced_key(url: str, *, is_guarded: bool) -> Iterator[None]:
+    """Let this user's commands find the key of the node at `url` during the block. A guarded node has none."""
+    with ExitStack() as stack:
+        if is_guarded:
+            forget_key(url)
+        else:
+            key = own_key()
+            try:
+                stack.enter_context(kept_key(url, key))
+            except (OSError, Rejected) as error:
+                LOG.warning("Commands such as `ropewalk backup` need %s for this node: %s", LOCAL_KEY_VARIABLE, error)
+        yield
 
 
 def folder() -> Path:
@@ -57,8 +109,9 @@ def kept_key(url: str, key: str) -> Iterator[None]:
         yield
     finally:
         # Another node may have this port by now.
-        if file.exists() and file.read_text() == kept:
-            file.unlink()
+        with suppress(FileNotFoundError):
+            if file.read_text() == kept:
+                file.unlink()
 
 
 def forget_key(url: str) -> None:
@@ -83,6 +136,7 @@ def key_at(url: str) -> NodeKey:
         host, _, key = file.read_text().partition(" ")
     except OSError as error:
         where = "Run this on the node's own machine, as the user that runs it."
+        where += f" Or give the node and this command the same {LOCAL_KEY_VARIABLE}."
         raise Rejected(f"There is no key for a node at port {port}. {where}") from error
     given, own = parts.hostname or "", _EVERYWHERE.get(host, host)
     if _is_own(given, host):
