@@ -60,8 +60,8 @@ def check_schedule(settings: ScheduleSettings) -> None:
     """Raise Rejected for an invalid cron line, zone or policy."""
     if settings.missed not in ("latest", "all", "none"):
         raise invalid("missed", settings.missed, '"latest", "all" or "none"')
-    if settings.overlap not in ("skip", "allow"):
-        raise invalid("overlap", settings.overlap, '"skip" or "allow"')
+    if settings.overlap not in ("skip", "wait", "allow"):
+        raise invalid("overlap", settings.overlap, '"skip", "wait" or "allow"')
     try:
         ZoneInfo(settings.tz)
     except (ZoneInfoNotFoundError, ValueError, TypeError, OSError):
@@ -74,6 +74,12 @@ def check_schedule(settings: ScheduleSettings) -> None:
             raise Rejected(f"Invalid cron line {settings.cron!r}: it is never due.")
     except CronSimError as error:
         raise Rejected(f"Invalid cron line {settings.cron!r}: {error}. {advice}") from None
+
+
+def is_at_most_hourly(cron: str) -> bool:
+    """Return True if a valid cron line is due at most 24 times a day."""
+    times = CronSim(cron, _EPOCH)
+    return len(times.minutes) * len(times.hours) <= 24
 
 
 def next_due_ns(settings: ScheduleSettings, *, after_ns: int) -> int | None:
@@ -93,6 +99,8 @@ def plan(schedule: Schedule, view: ScheduleView, *, now_ns: int, delay_ns: int =
         return None
     may_overlap = settings.overlap == "allow"
     is_blocked = view.is_running and not may_overlap
+    if is_blocked and settings.overlap == "wait":
+        return None
     if settings.missed == "all":
         if is_blocked and (_is_missed(due[0], now_ns) or now_ns - delay_ns < due[0]):
             return None
