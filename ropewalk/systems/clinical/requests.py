@@ -87,6 +87,9 @@ TREATMENT: Final = "TREAT"
 IN_BUNDLE: Final = "ropewalk.in_bundle"
 """The key in the scope of a request that is an entry of a bundle. Its response can't be streamed."""
 
+OF_OPERATOR: Final = "ropewalk.of_operator"
+"""The key in the scope of a request that had the local key. Only the node that has received it knows that key."""
+
 HOMES: Final = "ropewalk.homes"
 """The key of the site's `HomeRouter` in the scope of a request."""
 
@@ -586,7 +589,7 @@ def operation(
                 rights.check_emergency()
             if rights is not None and is_interaction:
                 caller.check_rights()
-            elif is_interaction:
+            elif is_interaction and OF_OPERATOR not in http.scope:
                 await caller.treat_unnamed_as_anybody()
             if does in WRITES:
                 _check_supported(http, does)

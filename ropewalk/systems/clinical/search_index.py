@@ -43,7 +43,7 @@ from ropewalk.systems.clinical.identities import may_have_entries, patient_names
 from ropewalk.systems.clinical.machine import ASK_UNINDEXED
 from ropewalk.systems.clinical.match_rules import Demographics
 from ropewalk.systems.clinical.messages import IndexConsents, Preserved
-from ropewalk.systems.clinical.requests import IN_BUNDLE
+from ropewalk.systems.clinical.requests import IN_BUNDLE, OF_OPERATOR
 from ropewalk.systems.clinical.resources import is_undecided, siblings_in
 from ropewalk.systems.clinical.search import (
     ABOUT,
@@ -109,7 +109,7 @@ class Finder:
     """One site's search index, open while its node runs."""
 
     def __init__(self, path: Path | None) -> None:
-        self.relay = OperationRelay("index", scope_keys=(IN_BUNDLE,))
+        self.relay = OperationRelay("index", scope_keys=(IN_BUNDLE, OF_OPERATOR))
         """The way to the one node of a site that has the index, since cursors and `deciding` hold only there."""
         self._path = path
         self._store: InvertedIndex | None = None

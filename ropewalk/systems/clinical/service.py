@@ -17,6 +17,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from ropewalk import Service, with_sites
+from ropewalk.access import has_local_key
 from ropewalk.core import Machine, PartitionId
 from ropewalk.host import open_tasks
 from ropewalk.http import parse_origin
@@ -45,7 +46,7 @@ from ropewalk.systems.clinical.messages import Answer, Command
 from ropewalk.systems.clinical.metadata import SMART_CONFIGURATION, metadata_operation
 from ropewalk.systems.clinical.panel import panel_of
 from ropewalk.systems.clinical.patient_match import match_operation
-from ropewalk.systems.clinical.requests import HOMES, operation
+from ropewalk.systems.clinical.requests import HOMES, OF_OPERATOR, operation
 from ropewalk.systems.clinical.routes import RESOURCE_OPERATIONS, refuse
 from ropewalk.systems.clinical.search_index import Finder
 from ropewalk.systems.clinical.search_routes import compartment_operations, conflict_operation, search_operations
@@ -123,6 +124,8 @@ def _once_indexed(plain: Operation, finder: Finder) -> Operation:
 def _with_scope(plain: Operation, scope: Mapping[str, object]) -> Operation:
     def handle(service: ServiceHandle, http: Request) -> Awaitable[Response]:
         http.scope.update(scope)
+        if has_local_key(http):
+            http.scope[OF_OPERATOR] = True
         return plain.handler(service, http)
 
     return msgspec.structs.replace(plain, handler=handle)

@@ -10,13 +10,14 @@ from pathlib import Path
 
 import pytest
 
+from ropewalk.net.security.local_key import LOCAL_KEY_HEADER, own_key
 from ropewalk.replication.sites import at_site
 from ropewalk.storage.shared_memory import SharedMemory
 from ropewalk.storage.urls import open_engine
 from ropewalk.systems.clinical.service import clinical_with
 from tests import patient_httpx as httpx
 from tests.access.secured import secured
-from tests.systems.clinical.sites import WAIT, Site, keys_in, link_in, observation, open_site, patient
+from tests.systems.clinical.sites import WAIT, Site, consent, keys_in, link_in, observation, open_site, patient
 from tests.waiting import Wait
 
 pytestmark = pytest.mark.anyio
@@ -57,6 +58,22 @@ async def test_a_search_is_paged_across_nodes_and_audited_once(nodes: tuple[Site
     assert await other.keys("Patient/1/Observation") == ["Observation/pulse"]
     assert {*await other.keys("Patient/1/$everything")} == {"Patient/1", "Observation/pulse"}
     assert "soon" in await other.refused(HTTPStatus.BAD_REQUEST, "GET", "Patient?birthdate=soon")
+
+
+async def test_the_local_key_of_the_node_that_is_asked_passes_a_denial(
+    nodes: tuple[Site, Site], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    _, other = nodes
+    for resource in (patient(), consent(denies="Practitioner/7")):
+        await other.put(resource)
+    batch = {"resourceType": "Bundle", "type": "batch", "entry": [{"request": {"method": "GET", "url": "Patient"}}]}
+    # The index's node has another key.
+    monkeypatch.setattr("ropewalk.http.operation_relay._CREDENTIALS", (LOCAL_KEY_HEADER.lower().encode(),))
+    for key, who, total in ((own_key(), "", 1), ("guess", "", 0), (own_key(), "Practitioner/7", 0)):
+        headers = {LOCAL_KEY_HEADER: key, "Ropewalk_Who": who}
+        [entry] = (await other.ask("POST", "/fhir", batch, **headers)).json()["entry"]
+        assert (await other.get("Patient", **headers))["total"] == entry["resource"]["total"] == total
+        await other.ask("GET", "/fhir/Patient/1", status=200 if total else 403, **headers)
 
 
 async def test_conditional_creates_at_all_nodes_create_one_record(nodes: tuple[Site, Site]) -> None:
