@@ -61,7 +61,7 @@ class RosterEntry(msgspec.Struct, frozen=True):
     is_emptied: bool = False
     heartbeat: int = 0
     reads_pipelined_logs: bool = False
-    """False for a release that would take an orphaned record for damage: see `core.chain`."""
+    """A leader of release 0.9.0 keeps several records in flight only if all nodes report this."""
 
 
 Roster = Mapping[str, RosterEntry]

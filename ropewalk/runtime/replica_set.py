@@ -113,7 +113,6 @@ class ReplicaSet:
         self.holds_work = False
         """True if the machines that begin work by themselves, as an app's does, must begin none."""
         self.count_nodes: Callable[[], int] = lambda: 1
-        self.may_pipeline: Callable[[], bool] = lambda: False
         self._engine = engine
         self._bounds, self._now_ns, self._accept_replay, self._opinions = bounds, now_ns, accept_replay, opinions
         self._older_than, self._before_writing = older_than, before_writing
@@ -410,7 +409,6 @@ class ReplicaSet:
             heartbeats=self._heartbeats,
             leader_watch=self._leader_watch,
         )
-        partition.may_pipeline = self.may_pipeline
         if rpc is not None and partition.partition.evaluating is not None:
             partition.before_reload = partial(self._route_calls, partition, to_leader=True)
         partition.second_opinion = self._opinions.get(service.name)

@@ -298,7 +298,7 @@ async def test_a_query_never_joins_a_wait_that_has_begun(gates):
         assert await late == ["%", "%"]
 
 
-def test_a_leader_of_an_earlier_release_gets_each_query_alone(rpcs, monkeypatch):
+def test_a_leader_that_rejects_batches_gets_each_query_alone(rpcs, monkeypatch):
     known = reduce(or_, [each for each in get_args(wire.REQUESTS.type) if each is not wire.ReadEach])
     monkeypatch.setattr(wire, "REQUESTS", msgspec.msgpack.Decoder(known))
 

@@ -284,7 +284,7 @@ class Flow:
 
 
 class StepIdentity(msgspec.Struct, frozen=True, gc=False):
-    """A step of one run, or without a `step` a job of its own. Nodes of release 0.5.0 report no `incarnation`."""
+    """A step of one run, or without a `step` a job of its own."""
 
     run: str
     incarnation: int | None

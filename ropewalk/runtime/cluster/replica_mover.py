@@ -118,11 +118,6 @@ class ReplicaMover:
         own = self._replicas.local.items() if self.is_emptied else ()
         return sorted({*self.moves.surplus, *(log for log, each in own if each.identity.service in self.services)})
 
-    @property
-    def may_pipeline(self) -> bool:
-        """True if all nodes, including those that are down, can read a log with several records in flight."""
-        return all(entry.reads_pipelined_logs for entry in self.roster.values())
-
     async def load(self) -> None:
         """Read the roster before the node's services start."""
         await self._read()

@@ -132,9 +132,8 @@ class Leader:
         arrived: WakeEvent,
         metrics: PartitionMetrics,
         may_sleep: Callable[[], bool],
-        may_pipeline: Callable[[], bool] = lambda: True,
     ) -> None:
-        self._may_sleep, self._may_pipeline = may_sleep, may_pipeline
+        self._may_sleep = may_sleep
         self._has_looked = False
         """True if the log was read since the last wait. Only then does a wait for the log not end at once."""
         self._replica = replica
@@ -731,7 +730,6 @@ class Leader:
             and self._may_tell.is_set()
             and not (self._has_mail and self._mail.needs_applied_state)
             and self._pipeline.has_room(self._partition.read_through)
-            and self._may_pipeline()
             and (self._partition.evaluating is None or self._evaluator.can_follow())
         )
 

@@ -157,8 +157,6 @@ class PartitionLifecycle:
         self.before_reload: Callable[[], None] = lambda: None
         """Called when the replica stops in order to become read-only, or to resume."""
         self._is_resuming = False
-        self.may_pipeline: Callable[[], bool] = lambda: True
-        """Whether all nodes can read what several records in flight may leave in the log."""
         self.idle_wait_s = 0.0
         """A longer wait between an idle follower's pings, for a partition with many followers."""
         self._now_s = asyncio.get_running_loop().time
@@ -698,7 +696,6 @@ class PartitionLifecycle:
             arrived=self._arrived,
             metrics=self.metrics,
             may_sleep=self.leader_watch.is_pinged_steadily,
-            may_pipeline=lambda: self.may_pipeline(),
         )
 
     def _led_elsewhere(self) -> Deposed:

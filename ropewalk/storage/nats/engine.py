@@ -222,7 +222,7 @@ class NatsEngine:
         oldest = min(await snapshots.positions(), default=START)
         archive = self._archive(connection, names)
         if archive is not None and oldest > START:
-            # Nodes of release 0.2.0 know of no checkpoints, but they respect this hold.
+            # A node with checkpoints=off doesn't read the catalog, but it respects this hold.
             oldest = min(oldest, (await _patiently(archive.catalog)).trim_limit)
         sequence = await _patiently(partial(self._members.hold, names.stream, oldest))
         members = await _patiently(partial(self._members.others, names.stream, at_least=sequence))

@@ -125,7 +125,7 @@ class PostgresqlEngine:
         oldest, archive = min(await snapshots.positions(), default=START), None
         if self._holds_checkpoints:
             archive = CheckpointArchive(PostgresqlChunkStore(self._connections, number), self.member)
-            # Nodes of release 0.2.0 know of no checkpoints, but they respect this hold.
+            # A node with checkpoints=off doesn't read the catalog, but it respects this hold.
             oldest = min(oldest, (await archive.catalog()).trim_limit)
         # Before anything is read: from now on no other member trims what this one has yet to read.
         await self._rows.release(number, oldest)

@@ -442,7 +442,7 @@ class SqlMirror:
     def _is_settled(self, schemas: list[Schema]) -> bool:
         """Return True if all rows have their table's present fields. Raises MirrorStalled."""
         if not all(map(_is_described, schemas)):
-            raise self._old_release()
+            raise MirrorStalled(f"{self._reader.place} has yet to store its tables in the form of this release.")
         backfills = [(name, at.backfill) for each in schemas for name, at in each.tables.items() if at.backfill]
         # A rollback has paused these index builds.
         paused = {name for each in schemas for name, table in each.tables.items() if table.is_unknown}
@@ -656,8 +656,6 @@ class SqlMirror:
         positions = {log: at for log, at in positions_of(head).items() if head.partitions[log].service == name}
         if not positions and (self._state.live or self._state.staged):
             raise self._other_app(head.service)
-        if not all(each.checksum for each in positions.values()):
-            raise self._old_release()
         return positions
 
     def _other_app(self, name: str) -> OtherApp:
@@ -665,9 +663,6 @@ class SqlMirror:
             f"{self._target.place} mirrors the app {self.app}, not {name}. Nothing was changed. Use another "
             "database or schema."
         )
-
-    def _old_release(self) -> MirrorStalled:
-        return MirrorStalled(f"A node of {self._reader.place} runs a release without mirrors. Update all nodes.")
 
 
 def _inherit_versions(tables: _Tables, head: Head, log: str) -> None:
@@ -685,6 +680,7 @@ def _completer(missing: tuple[tuple[str, str], ...]) -> Completer | None:
 
 
 def _is_described(schema: Schema) -> bool:
+    """Return False for a schema that release 0.4.0 has stored, which doesn't say which fields are private."""
     return all(table.private is not None for table in schema.tables.values())
 
 

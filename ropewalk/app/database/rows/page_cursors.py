@@ -45,8 +45,7 @@ _MARKED: Final = re.compile(
 class _Form(Enum):
     """How a position is written before a trailer.
 
-    During an update, a node of 0.8.0 takes the whole cursor for a position. So that must sort between the page's last
-    row and the next one.
+    Clients hold cursors of release 0.9.0 in these forms, each of which sorts between a page's last row and the next.
     """
 
     EXACT = b"="
