@@ -76,7 +76,7 @@ from ropewalk.core.mailbox import (
     Settings,
 )
 from ropewalk.core.partitioning import Topology
-from ropewalk.core.proposal import REUSED, Evaluating, Proposal, ResultStore
+from ropewalk.core.proposal import REUSED, SEALED, Evaluating, Proposal, ResultStore
 from ropewalk.core.reply_store import ReplyStore
 from ropewalk.core.result_digests import NOTED_WITHIN, ResultDigests
 from ropewalk.core.round_trip import UNWRITABLE
@@ -552,6 +552,10 @@ class Partition:
         if retention is None:
             return self._sessions.answer(recorded, apply)
         answers = self.replies.answer(recorded, apply, time_ns=self.time_ns, are_new=bool(evaluated))
+        if (machine := self.evaluating) is not None:
+            answers = [
+                machine.opened(each) if type(each) is bytes and each.endswith(SEALED) else each for each in answers
+            ]
         return [None if each == REUSED else each for each in answers] if evaluated and REUSED in answers else answers
 
     def _newer_senders(self, notes: Sequence[Note]) -> Sequence[str]:

@@ -60,6 +60,10 @@ class Waiter(Protocol):
         ...
 
 
+SEALED: Final = b'" \n'
+"""The end of a reply that an `Evaluating` machine has stored in another form than its caller gets."""
+
+
 class Evaluation(Protocol):
     """The results of the commands run so far for one log record.
 
@@ -200,6 +204,10 @@ class Evaluating(ResultStore, Protocol):
 
         `new_terms` counts the terms that were opened since the last other record, or since the loaded snapshot.
         """
+        ...
+
+    def opened(self, reply: bytes) -> bytes:
+        """Return a stored reply that ends with `SEALED` as its caller gets it."""
         ...
 
     def discard_waiters(self) -> None:

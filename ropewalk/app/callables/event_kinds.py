@@ -15,6 +15,7 @@ import msgspec
 
 from ropewalk.app.database.evolution.stamps import AppCode, undeclared
 from ropewalk.app.database.rows.codecs import INVALID, Codec, reason_of, to_json
+from ropewalk.app.database.rows.encodings import encoded_field_in
 from ropewalk.app.database.rows.forms import SCALARS
 from ropewalk.app.database.transactions.transaction import current
 from ropewalk.app.errors import AppUsageError, user_line
@@ -93,6 +94,11 @@ def publish(code: Publisher, kind: str, subject: str, data: object) -> None:
         stamp = b"" if type(data) in SCALARS else undeclared(code).stamp_of(data)
     except INVALID as error:
         raise AppUsageError(f"This event can't be published: {error}.") from error
+    if stamp and (field := encoded_field_in(data)):
+        raise AppUsageError(
+            f"An event is stored and sent in plain text, so it can't have the `Encoded` field {field}. Publish the "
+            "row's key, or a dict with the fields that subscribers may read."
+        )
     if declared := code.event_kinds:
         if kind not in declared:
             raise AppUsageError(

@@ -25,6 +25,7 @@ from ropewalk.app.database.limits import CRASHES_MAX
 from ropewalk.app.database.messages import Call, Results
 from ropewalk.app.database.store.schema import QUEUE, QUEUE_END, WAITING
 from ropewalk.app.database.transactions import queue
+from ropewalk.app.database.transactions.queue import Revocation, derived_key
 from ropewalk.app.node.spanning_queries.queries import QueryCoordinator
 from ropewalk.app.state_machine.machine import AppMachine
 from ropewalk.app.state_machine.spanning_locks.lock_messages import MAIL_TAG
@@ -298,7 +299,8 @@ class AppSimulation(Harness):
                     raise Broken(f"a request takes effect once [{run.call.name}]")
                 self.replies[id_] = run.reply
         self.failures += results.failures
-        jobs = [each for each in results.sent if not each.command.startswith((MAIL_TAG, SPLIT_TAG))]
+        # The serial run keeps no permits for failed calls, so it revokes none.
+        jobs = [each for each in results.sent if not each.command.startswith((MAIL_TAG, SPLIT_TAG, _REVOCATION))]
         self.counts["messages"] += len(results.sent)
         recorded = [each for each in results.events if each.kind != COMMITTED]
         if self._deployed or self.serial.code is not self.app.code:
@@ -346,6 +348,10 @@ class AppSimulation(Harness):
         )
         fates = self.links.fates
         self.counts.update({fate.name.lower(): fates[fate] for fate in Fate if fate is not Fate.ANSWERED})
+
+
+_REVOCATION: Final = msgspec.msgpack.encode(Revocation(derived_key(1, b""), b""))[:9]
+"""The beginning of a revocation: an array's length, and its tag."""
 
 
 def _without_stamps(events: Sequence[Event]) -> list[Event]:

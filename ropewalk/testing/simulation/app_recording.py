@@ -9,6 +9,7 @@ from typing import Any, Final
 
 import msgspec
 
+from ropewalk.app.callables.calls.sealed_replies import opened
 from ropewalk.app.database import messages
 from ropewalk.app.database.limits import COMMAND_TIMEOUT_S
 from ropewalk.app.database.messages import Call
@@ -30,7 +31,7 @@ from ropewalk.app.state_machine.spanning_commands.query_view import Moment
 from ropewalk.app.state_machine.splits.requests import BEGIN_SPLIT, CANCEL_SPLIT
 from ropewalk.core.callers import Caller
 from ropewalk.core.machine import Event
-from ropewalk.core.proposal import Waiter
+from ropewalk.core.proposal import SEALED, Waiter
 from ropewalk.testing.checkers.serializability import CommandRun, rows_written
 from ropewalk.testing.virtual_time import seeded
 
@@ -116,7 +117,10 @@ class _RecordingRunner:
             raise
         # An enqueued command that was cancelled has no result.
         if result:
-            self._note(messages.RESULT + result, cause, timer)
+            reply = messages.RESULT + result
+            if reply.endswith(SEALED):
+                reply = opened(self._record.code.commands, reply).rstrip(messages.BLANKS)
+            self._note(reply, cause, timer)
         return result
 
     def _note(self, reply: bytes, cause: int, timer: bytes) -> None:

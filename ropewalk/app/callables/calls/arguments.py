@@ -6,6 +6,9 @@ would give another value, or a refusal, the member `$validated` has the value in
     {"user": {"password": "…"}, "$validated": {"user": null}}      a model whose validator hashes, in that form
     {"due": "2027-…", "$validated": {"due": "2027-…"}}             a job's FutureDatetime, which may be past by then
 
+In a stored object, a value with an `Encoded` field is only in `$validated`. Its place has a checksum, by which
+repeats are recognized, and the members without a secret, which may select a partition.
+
 Promise:    no HTTP caller can send `$validated`; a model's unset fields stay unset if their default is a constant.
 Checked by: tests/app/test_arguments.py, test_equal_calls.py
 """
@@ -35,7 +38,9 @@ from ropewalk.app.database.evolution.resolver import Reading
 from ropewalk.app.database.evolution.shapes import ANY, ARGUMENTS, Catalog, Shape, actual_type
 from ropewalk.app.database.evolution.stamps import AppCode, Declared, Stamp
 from ropewalk.app.database.limits import NESTING_MAX
+from ropewalk.app.database.rows.codec import TAG_BYTES
 from ropewalk.app.database.rows.codecs import CONSTANT_FACTORIES, INVALID, Codec, is_invalid_model, reason_of, to_json
+from ropewalk.app.database.rows.encodings import encoded_field_in
 from ropewalk.app.database.rows.forms import INTEGER_LENGTH_MAX, check_limits, contents, same
 from ropewalk.app.database.rows.ignored import warn_once
 from ropewalk.app.database.rows.layouts import NO_DEFAULT, DeclaredField, default_json, layout_of, rewritten
@@ -43,11 +48,13 @@ from ropewalk.app.database.rows.origins import all_rows, marks_of
 from ropewalk.app.database.rows.stored import is_stored_row
 from ropewalk.app.database.store.keys import field_names
 from ropewalk.app.errors import AppUsageError, Refuse
-from ropewalk.core.json_layouts import ROOT, Layout, LayoutNode, are_equal, decode_exactly
+from ropewalk.core.codec import checksum
+from ropewalk.core.json_layouts import ROOT, Layout, LayoutNode, are_equal, canonical, decode_exactly
 from ropewalk.core.old_marks import has_argument_marks
 
 _OBJECT: Final = msgspec.json.Decoder(dict[str, Raw])
 _SORTED: Final = msgspec.json.Encoder(order="sorted")
+_CHECKSUM: Final = "$checksum"
 _IN_PLACE: Final = Raw(b"null")
 _GIVEN_NULLS: Final = b" "
 _LONG_NUMBER: Final = re.compile(rb"[:,[]\s*-?[\d.]{17}")
@@ -74,6 +81,8 @@ class Arguments:
         self._required = {name for name, each in self._parameters.items() if each.default is each.empty}
         self._has_decimals = any(each.has_decimals for each in self._codecs.values())
         self.has_code = any(each.has_code and each.classes for each in self._codecs.values())
+        self.has_stored_form = self.has_code or any(each.encodings or each.has_any for each in self._codecs.values())
+        """False if `with_stored_rows` changes no object."""
         self.has_factories = any(each.has_factories for each in self._codecs.values())
         self.restored = [name for name, each in self._codecs.items() if is_stored_row(each.type)]
         """The parameters of type `Stored[…]`."""
@@ -85,9 +94,10 @@ class Arguments:
         """The parameters whose serializers may encrypt."""
         self.is_plain = not self._unstable
         """True if validating the same JSON again gives equal values."""
-        self._has_only_data = not self._has_classes and all(
-            each.is_plain and not each.is_ambiguous for each in self._codecs.values()
-        )
+        self._has_only_data = not self._has_classes and all(each.is_plain for each in self._codecs.values())
+        self._ambiguous = [name for name, each in self._codecs.items() if each.is_ambiguous]
+        self._with_encodings = [name for name, each in self._codecs.items() if each.encodings]
+        self._with_any = [name for name, each in self._codecs.items() if each.has_any]
         types = [each.type if each.type in (str, int, bool) else None for each in self._codecs.values()]
         self._exact_types = [*self._codecs, *types]
         """The parameters' names, and then each one's type if all its values are valid and JSON gives them back."""
@@ -286,7 +296,10 @@ class Arguments:
         if self._has_only_data:
             try:
                 sent = {name: Raw(self._codecs[name].dump(value)) for name, value in arguments.items()}
-                if parsed := self.parse_usual(_SORTED.encode(sent)):
+                parsed = self.parse_usual(_SORTED.encode(sent))
+                if parsed and not self._ambiguous:
+                    return parsed
+                if parsed and all(same(parsed[1].get(name), arguments.get(name)) for name in self._ambiguous):
                     return parsed
             except INVALID:
                 pass
@@ -305,6 +318,7 @@ class Arguments:
 
     def with_stored_rows(self, json: bytes, bytes_max: float = math.inf) -> bytes:
         """Return an object for a later run. An upgrade needs rows and reshaped input as stored, if there is room."""
+        json = self.sealed(json)
         if not (names := self._with_rows + self._reshaping):
             return json
         given, values = self._members(json), self.decode(json)
@@ -315,6 +329,35 @@ class Arguments:
             if is_needed and (stored := codec.exact.dump_stored(values[name])).rstrip() != sent:
                 validated[name] = Raw(stored)
         return whole if len(whole := self._object(given, {}, validated, is_stored=False)) <= bytes_max else json
+
+    def sealed(self, json: bytes) -> bytes:
+        """Return an object in which no `Encoded` field is in plain text. The result may differ at each call."""
+        # An object inside `Any` has kept its class only in the form of a stored row.
+        names = (
+            self._with_encodings + self._with_any if self._with_any and TAG_BYTES in json else self._with_encodings
+        )
+        if not names:
+            return json
+        given, values = self._members(json), self.decode(json)
+        validated = self._members(bytes(given.pop(VALIDATED, b"{}")))
+        if not (secret := sorted(name for name in given.keys() & names if encoded_field_in(values[name]))):
+            return json
+        for name in secret:
+            data = decode_exactly(bytes(given[name]))
+            if name in validated and type(data) is dict and _CHECKSUM in data:
+                continue
+            try:
+                validated[name] = Raw(self._codecs[name].exact.dump_stored(values[name]))
+            except INVALID as error:
+                raise self._invalid_value(name, error) from error
+            stored, digest = (
+                decode_exactly(bytes(validated[name])),
+                checksum(canonical(to_json({name: data}), self.layout)),
+            )
+            members = data.items() if type(data) is type(stored) is dict else ()
+            shown = {key: each for key, each in members if key in stored and stored[key] == each}
+            given[name] = Raw(to_json(shown | {_CHECKSUM: digest.hex()}))
+        return self._object(given, {}, validated, is_stored=False)
 
     def for_server(self, json: bytes) -> bytes:
         """Return an object as a server accepts it. Raises AppUsageError if the server would get another value."""
@@ -373,6 +416,10 @@ class Arguments:
                 return True
         if are_equal(stored, json, self.layout):
             return True
+        if _CHECKSUM.encode() in stored + json:
+            with suppress(Unconvertible, Refuse):
+                if are_equal(self.sealed(self.converted(stored, stamp, TIMER).json), self.sealed(json), self.layout):
+                    return True
         if (plain := self.repeatable(json)) != json and are_equal(self.repeatable(stored), plain, self.layout):
             return True
         return not stored.endswith(_GIVEN_NULLS) and are_equal(stored, self.with_all_fields(json), self.layout)

@@ -27,11 +27,12 @@ from ropewalk.app.database.evolution.stamps import AppCode, Declared, Stamp, dec
 from ropewalk.app.database.evolution.untyped_replies import ReplyPrefixes
 from ropewalk.app.database.rows.codec import MARK, TAG_BYTES, RowCodec
 from ropewalk.app.database.rows.codecs import INVALID, Codec
+from ropewalk.app.database.rows.encodings import Encoded, encoded_field_in, encodings_of
 from ropewalk.app.database.rows.forms import NATIVE, TAG, VALUE, differences, same
 from ropewalk.app.database.rows.ignored import deque_bounds, warn_once
 from ropewalk.app.database.rows.layouts import layout_of, rewritten
 from ropewalk.app.database.rows.origins import all_rows
-from ropewalk.app.database.rows.records import IS_RESULT
+from ropewalk.app.database.rows.records import IS_RESULT, RecordForm
 from ropewalk.coordination.jobs.limits import VALUE_BYTES_MAX
 from ropewalk.coordination.jobs.messages import Stamped
 from ropewalk.core.json_layouts import Layout, LayoutNode, decode_exactly
@@ -131,6 +132,8 @@ class ResultCodec:
             with suppress(AttributeError, *INVALID):
                 stored = self.codec.exact.dump_stored(self.decode_whole(json))
                 json = stored if len(stored) <= VALUE_BYTES_MAX else json
+        if self.codec.encodings or self.codec.has_any:
+            json = self._sealed(json, result)
         is_open = declared.shapes and (declared.has_open_union or declared.has_any)
         if is_open and not (declared.has_any and result is not None and self.codec.fits_exactly(result)):
             # A function may return other classes than it declares.
@@ -138,6 +141,14 @@ class ResultCodec:
             with suppress(*INVALID):
                 result = self.decode_whole(json)
         return Stamped(json, declared.stamp_of(result))
+
+    def _sealed(self, json: bytes, result: object) -> bytes:
+        """Return a result in the form of a stored row, if it has an `Encoded` field."""
+        # Only the function's own result still has the classes inside `Any`.
+        value = result if self.codec.has_any and encoded_field_in(result) else None
+        if value is None and self.codec.encodings:
+            value = self.decode_whole(json)
+        return self.codec.exact.dump_stored(value) if encoded_field_in(value) else json
 
     def of_reply(self, json: bytes) -> Stamped:
         """Return the result of a command or query as that of a step."""
@@ -211,6 +222,14 @@ class ResultCodec:
     def declared(self) -> Declared:
         """The return type."""
         return Declared.of_codec(self._code, self.codec, self._function)
+
+    @cached_property
+    def encodings(self) -> list[Encoded]:
+        """The encodings that a result may need. Inside `Any`, it may have the row of any table."""
+        tables = self._code.tables.values() if self.codec.has_any else ()
+        forms = [*self.codec.exact.forms] if self.codec.encodings else []
+        forms += [form for table in tables for form in table.codec.forms]
+        return encodings_of(each.cls for each in forms if isinstance(each, RecordForm))
 
     @cached_property
     def prefixes(self) -> ReplyPrefixes | None:

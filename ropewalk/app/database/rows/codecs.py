@@ -24,6 +24,7 @@ import msgspec
 
 from ropewalk.app.database.rows.classes import RowClass, adapter_of, is_pydantic, needs_pydantic, own_constructors
 from ropewalk.app.database.rows.codec import RowCodec
+from ropewalk.app.database.rows.encodings import encodings_of
 from ropewalk.app.database.rows.forms import NATIVE, Form, MappingForm, contents, plain_scalar, same
 from ropewalk.app.database.rows.ignored import warn_once
 from ropewalk.app.database.rows.mixed_rules import MixedRules
@@ -154,9 +155,10 @@ class Codec:
             isinstance(each, MappingForm) and each.inner[0].cls in (int, float) for each in forms
         )
         self._has_times = any(each.cls is time for each in forms)
-        # Outside classes, `Any` stands for JSON data.
-        is_json = not any(map(field_names, self.classes)) and any(isinstance(each, AnyForm) for each in forms)
-        self.is_ambiguous = not is_json and any(map(_is_ambiguous, forms))
+        self.has_any = any(isinstance(each, AnyForm) for each in forms)
+        self.is_ambiguous = any(map(_is_ambiguous, forms))
+        self.encodings = encodings_of(each.cls for each in forms if isinstance(each, RecordForm))
+        """The encodings that the fields of its classes declare."""
 
     @cached_property
     def exact(self) -> RowCodec:

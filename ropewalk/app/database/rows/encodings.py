@@ -10,16 +10,17 @@ Checked by: tests/app/test_encoded.py
 """
 
 from base64 import b64decode, b64encode
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from contextvars import ContextVar
+from functools import lru_cache
 from typing import Any, Final, get_args, get_origin
 
 import msgspec
 
 from ropewalk.app.database.rows.classes import has_fields, hints_of
 from ropewalk.app.database.rows.forms import TAG, VALUE, same, tag_of
-from ropewalk.app.database.rows.origins import Values, copied
+from ropewalk.app.database.rows.origins import Values, all_rows, copied
 from ropewalk.app.database.rows.rules import Rules
 from ropewalk.app.database.rows.serializers import Serializers, has_probe, with_probe
 
@@ -32,7 +33,7 @@ IS_STORING: Final = ContextVar("ropewalk_encodes_fields", default=False)
 
 
 class Encoded:
-    """A field's encoding in stored rows, as in `diagnosis: Annotated[str, Encoded(box.encrypt, box.decrypt)]`.
+    """A field's encoding wherever it is stored, as in `diagnosis: Annotated[str, Encoded(box.encrypt, box.decrypt)]`.
 
     Both functions take and return bytes. `encode` gets the field's JSON, and `decode` must give it back. With
     `encode=None`, the field is migrated to its plain form.
@@ -53,7 +54,7 @@ class EncodingError(ValueError):
 
 
 class FieldEncodings:
-    """The encodings of one class's fields. Outside a table, only serializers encode. Raises TypeError."""
+    """The encodings of one class's fields. Raises TypeError."""
 
     def __init__(self, rules: Rules, hints: Mapping[str, Any], *, in_table: bool) -> None:
         self._rules, self._in_table, self._keys = rules, in_table, rules.row_class.stored_names
@@ -63,14 +64,14 @@ class FieldEncodings:
             for each in _declarations(hint, []):
                 if vars(self.declared.setdefault(name, each)) != vars(each):
                     raise TypeError(f"{self._shown(name)} is encoded as a whole, so it takes only one `Encoded`")
-        self._undeclared = self.serializers.paired.difference(self.declared if in_table else ())
+        self._undeclared = self.serializers.paired.difference(self.declared)
         self.may_encode = bool(self.declared or self.serializers.paired)
 
     def encode(self, row: Any, data: dict[str, Any]) -> None:
         """Replace the encoded fields in a row's JSON data. Raises EncodingError."""
         if self._undeclared:
             data |= self._serialized(self._rules.row_class.values(row), data)
-        for name, encoding in self.declared.items() if self._in_table else ():
+        for name, encoding in self.declared.items():
             if encoding.encode is None or data.get(key := self._keys[name]) is None:
                 continue
             try:
@@ -154,6 +155,35 @@ class FieldEncodings:
 def is_encoded(data: Any) -> bool:
     """Return True for the stored form of an encoded field."""
     return tag_of(data) in ENCODED_TAGS and VALUE in data
+
+
+def encodings_of(classes: Iterable[type]) -> list[Encoded]:
+    """Return the distinct encodings that the fields of these classes declare."""
+    declared = [each for cls in classes for each in _by_field(cls).values()]
+    return [each for at, each in enumerate(declared) if vars(each) not in map(vars, declared[:at])]
+
+
+def encoded_field_in(value: object) -> str:
+    """Name a field of any object in a value that must not be stored in plain text, or return no text."""
+    for row in all_rows(value):
+        for name, encoding in _by_field(type(row)).items():
+            if encoding.encode is not None and getattr(row, name, None) is not None:
+                return f"`{name}` of {type(row).__name__}"
+    return ""
+
+
+def _find_encodings(cls: type) -> dict[str, Encoded]:
+    # A class whose annotations can't be resolved is in no table.
+    with suppress(TypeError, NameError):
+        fields = getattr(cls, "model_fields", None)
+        hints = (
+            hints_of(cls) if fields is None else {name: each.rebuild_annotation() for name, each in fields.items()}
+        )
+        return {name: each for name, hint in hints.items() for each in _declarations(hint, [])}
+    return {}
+
+
+_by_field: Final[Callable[[type], dict[str, Encoded]]] = lru_cache(4_096)(_find_encodings)
 
 
 def _declarations(hint: Any, seen: list[Any]) -> Iterator[Encoded]:

@@ -12,7 +12,6 @@ from ropewalk.app.callables.calls.results import ResultCodec
 from ropewalk.app.callables.registry import Registry
 from ropewalk.app.database.rows.codecs import INVALID, Codec, reason_of
 from ropewalk.app.database.rows.forms import same
-from ropewalk.app.database.rows.ignored import warn_once
 from ropewalk.app.errors import AppUsageError, line_of
 from ropewalk.coordination.jobs.value_sizes import size_problem
 
@@ -41,10 +40,7 @@ class RecordedFunction:
         if problem := size_problem("The result for `once_in`", len(json)):
             raise AppUsageError(problem, where=line_of(self.call.func))
         if results.codec.type is Any and not same(results.decode_whole(json), result):
-            warn_once(
-                f"`once_in` returns the result of its function ({line_of(self.call.func)}) as JSON data, such as "
-                "text for a Decimal. Annotate the function's return type."
-            )
+            raise self._unstorable("it can't be restored with its types")
         stamped = results.stamped(json, result, is_step=True)
         return b"%b\0%b" % (stamped.value, stamped.stamp)
 

@@ -21,6 +21,7 @@ import msgspec
 from ropewalk.app.callables.calls.contracts import OutdatedCaller, is_migrated_step
 from ropewalk.app.callables.calls.event_handlers import is_event, run_handler
 from ropewalk.app.callables.calls.load import LoadMeter
+from ropewalk.app.callables.calls.sealed_replies import opened, sealed
 from ropewalk.app.callables.calls.topic_handlers import run_topic_handler
 from ropewalk.app.callables.registry import Registry
 from ropewalk.app.database import messages
@@ -250,6 +251,7 @@ class AppEvaluation:
         self._runs = self.size = self.history_bytes = 0
         self.with_history: dict[bytes, StoredTable] = {}
         self._reply_marks, self._own_stamps = self.code.derived[_marks_and_stamps, self.code]
+        self._sealing = self.code.derived[_sealing_commands, self.code]
         self.function_meters = leader.function_meters
         for table in tables.values():
             if table.history is not None:
@@ -496,9 +498,13 @@ class AppEvaluation:
         call = messages.STAMPED_CALLS.decode(command)
         if (function := self.code.commands.get(call.name)) is None:
             return reply
-        with suppress(Interrupted):
+        with suppress(Interrupted, AppUsageError):
             watch = Watch(function.name, function.timeout_s or self.timeout_s)
-            return watch.run(function.contracts.repeated, reply, call.stamp, self._leader.applied.schema)
+            reply = opened(self.code.commands, reply)
+            reply = watch.run(function.contracts.repeated, reply, call.stamp, self._leader.applied.schema)
+            # The answer to a retry is in the log too.
+            is_secret = call.name in self._sealing and reply.startswith(messages.RESULT)
+            return messages.RESULT + sealed(function, reply[1:]) if is_secret else reply
         return messages.RESULT_OUTDATED
 
     def reply(self, reply: bytes) -> None:
@@ -578,6 +584,9 @@ class AppEvaluation:
             self._meter.countdown -= 1
             if self._meter.countdown <= 0:
                 self._meter.sample(command, call, transaction)
+        if call.name in self._sealing and not is_enqueued:
+            mark = b"" if result.endswith(b"\n") else self._reply_marks.get(call.name, b"")
+            result = sealed(self.code.commands[call.name], result + mark)
         writes = transaction.store.writes
         size = len(b"".join(writes)) + len(b"".join(writes.values()))
         if transaction.events or transaction.sent:
@@ -644,6 +653,10 @@ def _marks_and_stamps(code: Registry) -> tuple[dict[str, bytes], dict[str, tuple
         name: (each.arguments.declared.encode(), each.contracts.for_leader() if code.has_peers else b"-")
         for name, each in commands
     }
+
+
+def _sealing_commands(code: Registry) -> set[str]:
+    return {name for name, each in code.commands.items() if each.results.encodings}
 
 
 def _has_begun(waiter: Waiter | None) -> bool:
