@@ -38,7 +38,6 @@ from ropewalk.app.database.evolution.stamps import (
     encoded,
     upgrades_of,
 )
-from ropewalk.app.database.evolution.typed import parameters_of
 from ropewalk.app.database.rows.codec import MARK, TAG_BYTES
 from ropewalk.app.database.rows.codecs import to_json
 from ropewalk.app.database.rows.definitions import DirectConverter, TableDefinition
@@ -132,15 +131,11 @@ def _missed_by_rows(code: AppCode, name: str, stored: TableSchema, number: int) 
     }
     dropped, top = [*definition.dropped], code.chain.concerning(class_names(definition.row_type))
     for each in due:
-        # The history keeps the fields that a `convert` has read, as it keeps those that an upgrade has removed.
-        erased = [
-            field for field in each.dropped if field not in parameters_of(each) or field in each.renamed.values()
-        ]
         if each in top:
-            dropped += [old for old, new in names.items() if new in erased]
+            dropped += [old for old, new in names.items() if new in each.dropped]
             names = {old: each.renamed.get(new, new) for old, new in names.items() if old not in dropped}
         paths = [path for path, classes in stored.classes.items() if name_after(each.target, inverse) in classes]
-        dropped += [f"{path}.{field}" for path in paths for field in erased]
+        dropped += [f"{path}.{field}" for path in paths for field in each.dropped]
     renamed = {old: new for old, new in names.items() if old != new}
     upgrades = [each for each in stored.upgrades if each.isidentifier()]
     cls = written.root or name_after(definition.row_type.__name__, inverse)

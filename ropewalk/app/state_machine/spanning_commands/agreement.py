@@ -5,6 +5,7 @@ From its second schema on, a partition sends the others a `SchemaReport` wheneve
     the reports say                                     this partition
     another has a different definition of a table       holds back the backfill steps that need that partition
     all have passed their rows for a unique index       stops holding writes
+    another's rows have a unique value twice            keeps that value taken
     all have filled a unique index                      makes it ready
     another has dropped a unique index                  stops lookups, which would miss that partition's new rows
     another has a later `epoch` of an index or a move   has missed a deploy, and does that work again
@@ -15,7 +16,7 @@ Promise:    a unique index is ready only when it has the rows of all partitions.
 Checked by: tests/app/state_machine/spanning_commands/test_deploys.py
 """
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from msgspec.structs import replace
 
@@ -45,7 +46,7 @@ def needed_schema(stored: Schema, code: Registry, store: Readable, place: Partit
     """Return the schema that the code needs in a partition, given the others' reports."""
     schema = migrations.reconciled(stored, code, store)
     if place.partitions == 1 or not (stored.tables or stored.history):
-        return schema
+        return _with_duplicates(schema, [])
     # A split copies reports.
     reports = {number: each for number, each in stored.reports.items() if each.partitions == place.partitions}
     schema = replace(schema, reports=reports)
@@ -61,7 +62,7 @@ def needed_schema(stored: Schema, code: Registry, store: Readable, place: Partit
                 schema = _caught_up(schema, definition, report.tables[name], has_same_code=has_same_code)
         tables = {number: each.tables.get(name) if each else None for number, each in others.items()}
         schema = _with_table(schema, name, _with_progress(definition, schema.tables[name], tables))
-    return schema
+    return _with_duplicates(schema, [each for each in others.values() if each])
 
 
 def report_of(schema: Schema, code: Registry, place: PartitionId) -> SchemaReport | None:
@@ -75,6 +76,7 @@ def report_of(schema: Schema, code: Registry, place: PartitionId) -> SchemaRepor
             has_backfill=table.backfill is not None and not table.backfill.is_elsewhere,
             is_in_pass=table.backfill is not None and table.backfill.retry_ns is None,
             unknown=table.later.unknown if table.later else None,
+            duplicates=_own_duplicates(table),
         )
         for name, table in schema.tables.items()
         if name in code.tables
@@ -83,6 +85,19 @@ def report_of(schema: Schema, code: Registry, place: PartitionId) -> SchemaRepor
     if schema.reports or has_work or (tables and len(schema.history) > 1):
         return SchemaReport(place.partitions, code.schema_version.id, tables)
     return None
+
+
+def _own_duplicates(table: TableSchema) -> list[bytes]:
+    return [value for each in (table.backfill.obstacles if table.backfill else ()) for value in each.duplicates]
+
+
+def _with_duplicates(schema: Schema, others: Sequence[SchemaReport]) -> Schema:
+    for name, table in schema.tables.items():
+        reported = [each.tables[name].duplicates for each in others if name in each.tables]
+        duplicates = sorted({*_own_duplicates(table)}.union(*reported))
+        if duplicates != table.duplicates:
+            schema = _with_table(schema, name, replace(table, duplicates=duplicates))
+    return schema
 
 
 def _spans(definition: TableDefinition, table: TableSchema) -> bool:
@@ -108,14 +123,13 @@ def _with_unknown(
 
 def _with_builds_begun(stored: Schema, name: str, table: TableSchema) -> TableSchema:
     """Make a table's new unique indexes wait for the other partitions, even if this one has no rows."""
-    before, kept = stored.tables.get(name), {each.number for each in table.indexes.values()}
     begun = {
         index: replace(
             each,
             epoch=each.number,
             stage=BuildStage.FILLED if each.is_ready else BuildStage.BEGUN,
             is_ready=False,
-            holds_writes=before is not None and migrations.loses_constraint(before, kept),
+            holds_writes=name in stored.tables,
         )
         for index, each in table.indexes.items()
         if each.is_unique and each.number > stored.last_number

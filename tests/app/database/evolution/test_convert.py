@@ -97,16 +97,18 @@ def test_later_entries_reach_a_returned_instance_and_never_miss_a_dict():
         deployed(dict)
 
 
-def test_the_history_keeps_only_the_dropped_fields_that_were_read():
-    entry = converting(int, lambda x: {"y": x * 100}, dropped=["x", "fax"])
-    releases = {
-        (entry,): {"migration 1": {"x": 5}},
-        (entry, Migration(2, "Row", dropped=["x"])): {},
-    }
+@pytest.mark.parametrize("drops_later", [False, True])
+def test_the_history_keeps_a_field_that_was_read_until_it_is_dropped(drops_later):
+    if drops_later:
+        entry = converting(int, lambda x: {"y": x * 100, "x": 0}, dropped=["fax"])
+        releases = {(entry,): {"migration 1": {"x": 5}}, (entry, Migration(2, "Row", dropped=["x"])): {}}
+    else:
+        releases = {(converting(int, lambda x: {"y": x * 100}, dropped=["x", "fax"]),): {}}
     with (first := migrating(("x", int), ("fax", str), history=timedelta(1))).app.test() as test:
         store(first, 5, "555")
         for chain, kept in releases.items():
-            test.restart((new := migrating(("y", int), *chain, history=timedelta(1))).app)
+            fields = [("x", int), ("y", int)] if kept else [("y", int)]
+            test.restart((new := migrating(*fields, *chain, history=timedelta(1))).app)
             assert new.do(lambda: [each.before_upgrade for each in new.table.history(1)]) == [kept]
 
 

@@ -164,7 +164,7 @@ def test_a_rolling_deploy_under_writes_and_crashes_leaves_whole_indexes_and_equa
         assert [each.id for each in rows[:6]] == list(range(6)), "no row is lost or doubled"
         holders = {each.seat: each.id for each in rows}
         duplicates = [each.id for each in rows if holders[each.seat] != each.id]
-        assert not duplicates or change in ("index", "skipped"), "a rebuilt index admits no duplicate"
+        assert not duplicates or change in ("index", "skipped"), "only code without the index admits a duplicate"
         assert not duplicates or "break the unique index" in warnings(test)
         for id_ in duplicates:
             new.delete.call_sync(seed, id_)

@@ -1,0 +1,64 @@
+"""A new index admits no duplicate, and answers only when it has all rows."""
+
+from contextlib import suppress
+
+import pytest
+
+from ropewalk import Refuse
+from ropewalk.app.state_machine.deploys import migrations
+from ropewalk.errors import NotAccepted
+from ropewalk.storage.memory import MemoryEngine
+from ropewalk.testing.virtual_time import run_virtual
+from tests.app.state_machine.spanning_commands.test_deploys import release
+
+
+def test_a_write_during_the_build_can_t_take_a_value_that_the_pass_has_not_reached(monkeypatch):
+    monkeypatch.setattr(migrations, "BACKFILL_ROWS", 1)
+    monkeypatch.setattr(migrations, "INDEX_BUILD_ROWS", 1)
+
+    async def main():
+        old, new, engine = release(unique=False), release(), MemoryEngine()
+        async with old.app.open(engine):
+            for number in range(100):
+                await old.put.call(0, number, number)
+        async with new.app.open(engine):
+            with pytest.raises(Refuse, match="unique index"):
+                await new.put.call(0, -1, 99)
+            assert await new.holder.call(0, 99) == 99
+
+    run_virtual(main())
+
+
+@pytest.mark.parametrize("partitions", [1, 3])
+@pytest.mark.parametrize("deleted", [1, 2])
+def test_stored_duplicates_get_no_further_one_whichever_is_deleted(partitions, deleted):
+    old, new = release(unique=False), release()
+    with old.app.test(partitions=partitions) as test:
+        for number in 1, 2:
+            old.put.call_sync(0, number, 7)
+        test.restart(new.app)
+        new.put.call_sync(0, 3, 8)
+        for home, seat in (0, 7), (1, 7), (2, 8):
+            with pytest.raises(Refuse, match="unique index"):
+                new.put.call_sync(home, 4, seat)
+        new.delete.call_sync(0, deleted)
+        for home in range(4):
+            with suppress(Refuse, NotAccepted):
+                new.put.call_sync(home, 5 + home, 7)
+        test.advance(seconds=20)
+        assert [each.id for each in test.rows(new.table)] == [3 - deleted, 3]
+        assert new.holder.call_sync(0, 7) == 3 - deleted
+
+
+@pytest.mark.parametrize("partitions", [1, 3])
+def test_a_new_index_answers_only_once_a_row_that_it_can_t_index_is_replaced(partitions):
+    old, new = release(unique=False), release(share=True)
+    with old.app.test(partitions=partitions) as test:
+        for number in range(3):
+            old.put.call_sync(0, number, number)
+        test.restart(new.app)
+        with pytest.raises(NotAccepted):
+            new.holder.call_sync(0, 0)
+        new.put.call_sync(0, 0, 5)
+        test.advance(seconds=20)
+        assert [new.holder.call_sync(0, seat) for seat in (0, 1, 5)] == [None, 1, 0]
