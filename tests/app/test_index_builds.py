@@ -10,6 +10,7 @@ from ropewalk import App, Refuse
 from ropewalk.app.database.rows.behaviors import behavior_of
 from ropewalk.app.state_machine.deploys import index_build, migrations
 from ropewalk.app.state_machine.spanning_commands import backfill
+from ropewalk.errors import NotAccepted
 
 
 @dataclass
@@ -139,12 +140,13 @@ def test_a_table_that_becomes_replicated_does_not_wait_for_the_unique_index_of_a
 
 
 @pytest.mark.parametrize("partitions", [1, 3])
-def test_a_row_on_which_the_key_function_fails_is_named_and_the_others_are_indexed(partitions):
+def test_a_row_on_which_the_key_function_fails_is_named_and_the_index_waits_for_it(partitions):
     old, new = release(), release(lambda notes: notes.index(name="inverse", key=lambda note: 1 / note.size))
     with old.app.test(partitions=partitions) as test:
         old.fill.call_sync(20)
         test.restart(new.app)
-        assert new.indexed.call_sync() == [each for each in range(20) if each != 7]
+        with pytest.raises(NotAccepted, match="see /health"):
+            new.indexed.call_sync()
         assert "the row 7 can't be migrated or indexed (ZeroDivisionError" in str(
             [m.warnings for m in test._machines]
         )

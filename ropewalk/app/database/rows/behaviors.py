@@ -15,11 +15,12 @@ from functools import cache, cached_property, partial
 from operator import attrgetter, itemgetter, methodcaller
 from textwrap import dedent
 from types import CodeType, FunctionType, ModuleType
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 from uuid import UUID
 
 import msgspec
 
+from ropewalk.app.database.rows.settings import attributes_loaded, values_behind, variables_read
 from ropewalk.core.codec import checksum
 
 _CONSTANTS: Final = (str, bytes, int, float, Decimal, UUID, date, time, timedelta, tzinfo, Enum, re.Pattern, range)
@@ -27,6 +28,9 @@ _GETTERS: Final = (attrgetter, itemgetter, methodcaller)
 _CONTAINERS: Final = (tuple, frozenset, list, set, dict, type, ModuleType, partial, property, cached_property)
 _HOOKS: Final = ("__post_init__", "model_post_init")
 _ADDRESS: Final = re.compile(r" at 0x\w+")
+
+_SETTINGS_DEPTH_MAX: Final = 8
+"""Steps through attributes and methods. A property may return a new object each time."""
 
 
 class Behavior(NamedTuple):
@@ -46,6 +50,15 @@ def behavior_of(
 ) -> Behavior:
     """Describe functions with the constants, helper functions and methods of `row_type` that they name."""
     text = _Describer(row_type, with_mutable, _body_of if only_bodies else source_of).encode(functions)
+    return Behavior(checksum(text).hex(), text)
+
+
+def index_behavior(functions: Iterable[object], row_type: type) -> Behavior:
+    """Describe an index's functions as `behavior_of` does, with the settings that they read, if there are any."""
+    describer = _Describer(row_type, True, source_of)
+    text = describer.encode(functions)
+    if settings := describer.settings():
+        text += msgspec.json.encode(settings)
     return Behavior(checksum(text).hex(), text)
 
 
@@ -85,12 +98,35 @@ class _Describer:
         """The results of `_members_of`, by the id of the class or module, the names and the folder."""
         self._seen: set[int] = set()
         """The ids of the objects that the present walk has reached, except for constants, classes and modules."""
+        self._opaque: dict[int, object] = {}
+        """The objects without a description, by id."""
         self._guard = _CycleGuard()
 
     def encode(self, functions: Iterable[object]) -> bytes:
         """Walk from some functions, and return their description as JSON."""
         self._seen, self._guard = set(), _CycleGuard()
         return msgspec.json.encode(self._describe_all(functions, (), ""))
+
+    def settings(self) -> list[str]:
+        """After the only walk, describe what its functions read from other objects and from the environment."""
+        found: set[str] = set()
+        done: set[tuple[int, str]] = set()
+        for _ in range(_SETTINGS_DEPTH_MAX):
+            reached = [each for each in self._inspected.values() if type(each[1]) is _Function]
+            functions = [inspect.unwrap(cast(FunctionType, each)) for each, _ in reached]
+            folder = functions[0].__code__.co_filename.rpartition("/")[0] if functions else "<"
+            codes = [each.__code__ for each in functions if not _is_foreign(each.__code__.co_filename, folder)]
+            names = attributes_loaded(codes)
+            found.update(variables_read(codes))
+            uses = [(each, "") for each, _ in reached]
+            uses += [(each, name) for each in self._opaque.values() for name in ("", *names)]
+            for holder, name in [each for each in uses if (id(each[0]), each[1]) not in done]:
+                done.add((id(holder), name))
+                values = [each for each in values_behind(holder, name) if not _is_library_routine(each, folder)]
+                if any(described := self._describe_all(values, names, folder)):
+                    found.add(msgspec.json.encode([name, described]).decode())
+        # Objects in a set are reached in any order.
+        return sorted(found)
 
     def _describe_all(self, values: Iterable[object], names: tuple[str, ...], folder: str) -> list[Any]:
         """Describe values that a function with these `names` uses. `folder` has the first function's file."""
@@ -184,6 +220,7 @@ class _Describer:
         if isinstance(value, _CONTAINERS) or _is_function(value):
             return None
         opaque_ids.append(id(value))
+        self._opaque[id(value)] = value
         return ""
 
 
@@ -192,6 +229,11 @@ def _is_function(value: Any) -> bool:
         return False
     # A mock only claims to be a function.
     return type(function.__code__) is CodeType
+
+
+def _is_library_routine(value: Any, folder: str) -> bool:
+    code = getattr(value, "__code__", None) if inspect.isroutine(value) else None
+    return type(code) is CodeType and _is_foreign(code.co_filename, folder)
 
 
 def _class_name(value: object) -> str:
