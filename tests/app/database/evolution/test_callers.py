@@ -2,7 +2,10 @@
 
 import asyncio
 from contextlib import aclosing, asynccontextmanager, closing, contextmanager
+from dataclasses import field
 from types import SimpleNamespace
+from typing import Annotated
+from uuid import UUID, uuid4
 
 import msgspec
 import pytest
@@ -170,3 +173,83 @@ def test_the_owner_is_checked_after_the_conversion():
         code.close.check_caller(Caller("ben", ("client",), only={"customer": "ben"}), call)
         with pytest.raises(Problem):
             code.close.check_caller(Caller("ada", ("client",), only={"customer": "ada"}), call)
+
+
+def saved_by(client, server, test, **values):
+    call = server.save.call_from(msgspec.json.encode({"value": values}), client.save.contracts.for_server())
+    return server.save.result_in(test.call_sync(server.save, call, Options()))
+
+
+@pytest.mark.parametrize("partitions", [1, 4])
+def test_an_old_client_can_t_reset_a_field_that_it_lacks(partitions):
+    old, new = shop(), shop(fields="xy")
+    with old.app.test(partitions=partitions) as test:
+        test.restart(new.app)
+        for number in range(8):
+            new.save.call_sync(new.fee(number, 5, 500 * (number % 2)))
+        for number in range(1, 8, 2):
+            saved_by(old, new, test, id=number - 1, x=6)
+            with pytest.raises(Refuse, match=r"outdated_caller.*lacks the field `y`"):
+                saved_by(old, new, test, id=number, x=6)
+        saved_by(old, new, test, id=8, x=6)
+        assert [(each.x, each.y) for each in test.rows(new.fees)] == [(6, 0), (5, 500)] * 4 + [(6, 0)]
+
+
+def test_an_old_client_can_t_reset_a_nested_field_or_renew_a_random_one():
+    def release(**added):
+        app, line = App("shop"), data("Line", x=int, **added)
+        orders = app.table(order := data("Order", id=int, lines=list[line]))
+
+        @app.command
+        def save(value: order) -> None:
+            orders.put(value)
+
+        return SimpleNamespace(**locals())
+
+    for added, value in ((str, ""), "gift"), ((UUID, field(default_factory=uuid4)), uuid4()):
+        old, new = release(), release(note=added)
+        with old.app.test() as test:
+            test.restart(new.app)
+            new.save.call_sync(new.order(1, [new.line(5, value)]))
+            with pytest.raises(Refuse, match="lacks the field `note`"):
+                saved_by(old, new, test, id=1, lines=[{"x": 6}])
+            saved_by(old, new, test, id=1, lines=[])
+
+
+def test_a_client_without_the_list_is_refused_unless_the_app_has_run_its_code():
+    old, new = shop(), shop(*CENTS)
+    with new.app.test() as test, pytest.raises(Refuse, match="the same `migrations`"):
+        saved_by(old, new, test, id=1, x=500)
+    with old.app.test() as test:
+        test.restart(new.app)
+        saved_by(old, new, test, id=1, x=5)
+    assert new.saved == [new.fee(1, 500)]
+
+
+def test_an_old_client_s_value_is_not_lost_in_an_undeclared_rename():
+    old, new = shop(), shop(fields="y")
+    with old.app.test() as test:
+        test.restart(new.app)
+        with pytest.raises(Refuse, match="renames or drops `x`"):
+            saved_by(old, new, test, id=1, x=5)
+
+
+def test_a_value_that_only_a_new_node_s_bound_allows_waits_for_the_deploy():
+    def release(limit):
+        app = App("shop")
+
+        @app.command
+        def pay(cents: Annotated[int, msgspec.Meta(le=limit)]) -> None:
+            pass
+
+        return SimpleNamespace(**locals())
+
+    old, new = release(10), release(100)
+    with new.app.test():
+        new.app.code.has_peers = True
+        call = new.pay.call_from(b'{"cents":50}')
+    with old.app.test() as test:
+        with pytest.raises(NotAccepted, match="another node accepts"):
+            old.pay.result_in(test.call_sync(old.pay, call, Options("k")))
+        test.restart(new.app)
+        assert test.call_sync(new.pay, call, Options("k")) == b"=null"
