@@ -13,7 +13,7 @@ import re
 import sys
 import sysconfig
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from datetime import date, time, timedelta
 from decimal import Decimal
@@ -38,16 +38,29 @@ _FIELDS: Final = ("__struct_defaults__", "__struct_encode_fields__", "__pydantic
 
 def code_fingerprint(*roots: object) -> str:
     """Return a text that differs between two processes if the code that `roots` reach differs."""
-    digest, walk = blake2b(digest_size=16), _Walk()
+    digest = blake2b(digest_size=16)
+    for _, _, text in _visits(roots):
+        digest.update(text.encode(errors="backslashreplace") + b"\0")
+    return digest.hexdigest()
+
+
+def reached_objects(*roots: object) -> Iterator[tuple[object, bool]]:
+    """Yield the objects that a fingerprint covers, each with whether it is one of the user's functions or classes."""
+    return ((value, is_own) for value, is_own, _ in _visits(roots))
+
+
+def _visits(roots: Iterable[object]) -> Iterator[tuple[object, bool, str]]:
+    walk = _Walk()
     # The objects are kept, so that no id is used twice.
     seen: dict[int, tuple[int, object]] = {}
     pending: deque[tuple[object, bool]] = deque((root, True) for root in roots)
     while pending:
         value, is_given = pending.popleft()
+        is_own = False
         if isinstance(value, _CONSTANTS):
             text = repr(value)
         elif id(value) in seen:
-            text = f"#{seen[id(value)][0]}"
+            value, text = None, f"#{seen[id(value)][0]}"
         else:
             # Whether equal tuples are one object depends on whether their module was compiled or read from a cache.
             if not isinstance(value, tuple | frozenset | CodeType):
@@ -56,8 +69,7 @@ def code_fingerprint(*roots: object) -> str:
             parts = list(walk.own_parts(value) if is_own else _parts(value))
             pending.extend((part, is_given and not is_own) for part in parts)
             text = f"{type(value).__name__}({len(parts)})"
-        digest.update(text.encode(errors="backslashreplace") + b"\0")
-    return digest.hexdigest()
+        yield value, is_own, text
 
 
 class _Walk:

@@ -34,6 +34,7 @@ from ropewalk.cli_toolkit.terminal import reporting, say
 from ropewalk.core.limits import DEADLINE_MAX_S
 from ropewalk.core.placement import ServiceSize
 from ropewalk.errors import Rejected, reason_of
+from ropewalk.host.random_generators import random_generators, reseed
 from ropewalk.host.tasks import background_tasks, is_set_within
 from ropewalk.net.listener import reserve_port
 from ropewalk.net.unix_rpc import open_unix_mesh
@@ -129,6 +130,7 @@ class Supervisor:
         self.services, self._count, self._folder = services, count, folder.absolute()
         self._pid = os.getpid()
         self._sizes: Mapping[str, ServiceSize] = {}
+        self._generators: list[object] = []
         self._started, self._stopping = _Latch(), _Latch()
         self._stages = {stage: _Latch() for stage in Stage}
         self._ready = os.pipe()
@@ -158,6 +160,7 @@ class Supervisor:
                 lock.share_with_forks()
                 with usable(sockets_in(self._folder)):
                     sockets_in(self._folder).chmod(0o700)
+            self._generators = random_generators()
             # Or each worker's first collection would copy the memory that they share.
             gc.freeze()
             sizes = self._sizes = self._checked(check)
@@ -302,6 +305,7 @@ class Supervisor:
             signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGCHLD})
             self._stopping.release()
             self._started.release()
+            reseed(self._generators)
             run()
             code = 0
         except click.ClickException as error:

@@ -5,6 +5,7 @@ this module lists. So a feature that it doesn't know runs on the leader.
 """
 
 from collections.abc import Callable, Sequence
+from functools import cache
 from inspect import isdatadescriptor
 from math import inf
 from operator import attrgetter
@@ -13,6 +14,7 @@ from typing import Any, Final, cast
 
 import msgspec
 
+from ropewalk.app.callables.calls.functions import Command
 from ropewalk.app.database import messages
 from ropewalk.app.database.rows.definitions import StoredTable
 from ropewalk.app.database.store.overlay import CommandOverlay, Readable
@@ -21,6 +23,7 @@ from ropewalk.app.database.store.total_pages import Groups, read_totals
 from ropewalk.app.database.transactions.transaction import Deferred, Transaction
 from ropewalk.app.errors import Refuse
 from ropewalk.app.node.optimistic.messages import Attempt, PageRead, Verdict
+from ropewalk.app.node.optimistic.system_clock import reads_system_clock
 from ropewalk.app.state_machine.execution.evaluation import STOPPING, AppEvaluation, LeaderState, Tables
 from ropewalk.app.state_machine.execution.local_runner import LocalRunner
 from ropewalk.app.state_machine.machine import AppMachine
@@ -176,6 +179,7 @@ class Attempter:
         """The code's tables, unless the copy's schema needs work that only the leader can do."""
         self._row_prefixes: set[bytes] = set()
         """The prefixes of the rows and index entries that an attempt may write. A history needs the leader."""
+        self._needs_leader = cache(_needs_leader)
         self._runner = _AttemptRunner(AppEvaluation.execute)
         self._other_state = _other_state(self._runner.transaction_type)
         # A run that doesn't count must not count as a call. The leader counts those that it takes.
@@ -202,7 +206,7 @@ class Attempter:
                     call = messages.STAMPED_CALLS.decode(request.command)
                     function = commands.get(call.name)
                     outcome: Attempt | Verdict
-                    if function is None or function.is_internal or function.has_unique_key or call.seed:
+                    if function is None or call.seed or self._needs_leader(function):
                         outcome = Verdict.UNSUPPORTED
                     elif tables is None:
                         outcome = Verdict.SCHEMA
@@ -278,6 +282,10 @@ class Attempter:
             effects,
             runner.size,
         )
+
+
+def _needs_leader(command: Command[Any, Any]) -> bool:
+    return command.is_internal or command.has_unique_key or reads_system_clock(command.function)
 
 
 def _never(*_: object) -> bool:
