@@ -281,3 +281,29 @@ def test_a_release_is_named_by_its_source_with_helpers_and_not_by_its_folder(tmp
         names.append(code.meters.release)
         del sys.modules["named_shop"], sys.modules["named_tax"]
     assert names[0] == names[2] != names[1]
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "from priced.rates import RATE",
+        "from .rates import (\n    RATE,  # (in percent)\n)",
+        "def lazy():\n    from . import missing, rates as other",
+        "def lazy(): import os, priced.rates",
+    ],
+    ids=range(4),
+)
+def test_a_release_s_name_follows_import_statements_whether_or_not_they_have_run(statement, tmp_path, monkeypatch):
+    source = f"from ropewalk import App\n{statement}\napp = App('named')\n@app.query\ndef tax() -> None: ..."
+    names = []
+    for place, (rate, loaded) in enumerate([(19, "shop"), (7, "shop"), (19, "rates")]):
+        (folder := tmp_path / str(place) / "priced").mkdir(parents=True)
+        for name, text in {"__init__": "", "shop": source, "rates": f"RATE = {rate}"}.items():
+            (folder / f"{name}.py").write_text(text)
+        monkeypatch.syspath_prepend(folder.parent)
+        import_module(f"priced.{loaded}")
+        name_release(code := import_module("priced.shop").app.code)
+        names.append(code.meters.release)
+        for name in "priced", "priced.shop", "priced.rates":
+            sys.modules.pop(name, None)
+    assert names[0] == names[2] != names[1]

@@ -9,8 +9,12 @@ Checked by: tests/app/test_exceptions.py
 import inspect
 import linecache
 import os
+import re
 import sys
-from types import FunctionType, ModuleType
+from collections.abc import Iterator
+from contextlib import suppress
+from importlib.util import find_spec, resolve_name
+from pathlib import Path
 from typing import Final
 
 from ropewalk.app.callables.registry import Registry
@@ -20,6 +24,9 @@ from ropewalk.observability.tracebacks import is_users, short_text
 RELEASE_VARIABLE: Final = "ROPEWALK_RELEASE"
 
 _NAME_CHARS_MAX: Final = 64
+
+_IMPORT: Final = re.compile(r"(?m)(?:^|[:;])[ \t]*(?:from +([\w.]+) +)?import\b *(\([^()]*\)|[^;\n]*)")
+_COMMENT: Final = re.compile(r"#.*")
 
 
 def name_release(code: Registry) -> None:
@@ -35,22 +42,45 @@ def name_release(code: Registry) -> None:
 
 
 def _sources(names: set[str], roots: tuple[str, ...]) -> list[bytes]:
-    """Return the source of these modules, and of the user's modules that their global names lead to."""
-    sources, pending, seen = {}, [*names], {*names}
+    """Return the source of these modules, and of the user's modules that their import statements lead to.
+
+    Which modules are loaded doesn't count, since a lazy import would then split one release in two.
+    """
+    sources, pending, seen = [], [*names], {*names}
     while pending:
-        if (file := _file_of(name := pending.pop())) and is_users(file, roots):
-            sources[file] = "".join(linecache.getlines(file)).encode(errors="replace")
-            imported = {*map(_module_of, vars(sys.modules[name]).copy().values())} - seen
+        if (file := _locate(name := pending.pop())[0]) and is_users(file, roots):
+            sources.append((source := "".join(linecache.getlines(file))).encode(errors="replace"))
+            package = name if file.endswith("__init__.py") else name.rpartition(".")[0]
+            if name in ("__main__", "__mp_main__"):
+                package = sys.modules[name].__package__ or ""
+            imported = {*_imports_in(source, package), package} - seen
             pending += imported
             seen |= imported
-    return sorted(sources.values())
+    return sorted({*sources})
 
 
-def _module_of(value: object) -> str:
-    # Not `isinstance`, which would evaluate a lazy proxy.
-    if type(value) is ModuleType:
-        return value.__name__
-    return str(value.__module__ if issubclass(type(value), FunctionType | type) else type(value).__module__)
+def _imports_in(source: str, package: str) -> Iterator[str]:
+    """Yield the names that may be modules which a source imports. A pattern is many times faster than a parser."""
+    for origin, listed in _IMPORT.findall(_COMMENT.sub("", source).replace("\\\n", " ")):
+        names = [words[0] for each in listed.strip("()").split(",") if (words := each.split())]
+        with suppress(ImportError):
+            base = resolve_name(origin, package) if origin else ""
+            yield from [base, *(f"{base}.{each}" for each in names)] if base else names
+
+
+def _locate(module: str) -> tuple[str, list[str]]:
+    """Return a module's source file and a package's folders, if they exist. It imports nothing."""
+    if file := _file_of(module):
+        return file, [str(Path(file).parent)] * file.endswith("__init__.py")
+    parent, _, name = module.rpartition(".")
+    if not parent:
+        with suppress(ImportError, ValueError):
+            if name and (spec := find_spec(name)):
+                return str(spec.origin) if spec.has_location else "", [*(spec.submodule_search_locations or ())]
+        return "", []
+    paths = [Path(each, name) for each in _locate(parent)[1]]
+    files = [each for path in paths for each in (path / "__init__.py", Path(f"{path}.py")) if each.is_file()]
+    return str(files[0]) if files else "", [str(each) for each in paths if each.is_dir()]
 
 
 def _file_of(module: str) -> str:
