@@ -6,7 +6,9 @@ from types import SimpleNamespace
 from typing import Annotated
 from uuid import UUID, uuid4
 
+import msgspec
 import pytest
+from pydantic import Field
 
 from ropewalk import App
 from ropewalk.app import Version
@@ -15,6 +17,7 @@ from ropewalk.app.database.store.version_store import StoredVersion, decode_vers
 from ropewalk.storage.memory import MemoryEngine
 from tests.access.test_purge import MARKER, files_with_marker
 from tests.app.bank import row_type
+from tests.app.test_deploys import machine_of, version
 from tests.app.test_encoded import SEALED
 from tests.app.test_history import DAY
 from tests.console.test_rows import administered, repair
@@ -195,3 +198,19 @@ def test_a_stored_shadow_is_read():
     assert decode_version(sample) == StoredVersion(
         0, 1, "put", row=b"\0\1{}", replaced_ns=2, before_upgrade={"f": b'{"a":1}'}, is_shadow=True
     )
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "lossy", "harmless"),
+    [(int, float, 2**53 + 1, 5), (str, int, "007", "7"), (list[int], set[int], [1, 1], [1])],
+    ids=["float", "number", "set"],
+)
+def test_a_version_that_a_new_type_would_change_is_kept_as_it_was(old, new, lossy, harmless):
+    first, last = (version(("x", Annotated[each, Field()]), history=DAY) for each in (old, new))
+    with first.app.test() as test:
+        for value in lossy, harmless:
+            test.put(first.table, first.row(1, value))
+        test.restart(last.app)
+        test.advance(minutes=1)
+        assert last.do(lambda: len(list(last.table.history(1, skip_unreadable=True)))) == 1
+        assert any(msgspec.json.encode(lossy) in value for _, value in machine_of(test).store.items(b"t", b"u"))

@@ -58,6 +58,19 @@ def loss_between(before: Any, after: Any, name: str) -> str:
     return ""
 
 
+def lost_paths(before: Any, after: Any, prefix: str) -> Iterator[str]:
+    """Yield the dotted paths of the members that one JSON value has and the other lacks."""
+    if type(before) is type(after) is dict:
+        for name, each in before.items():
+            if name in after:
+                yield from lost_paths(each, after[name], f"{prefix}{name}.")
+            elif not name.startswith("$"):
+                yield prefix + name
+    elif type(before) is type(after) is list:
+        for pair in zip(before, after, strict=False):
+            yield from lost_paths(*pair, prefix)
+
+
 def _is_deduplicated(before: Any, after: Any) -> bool:
     """Return True if an array in JSON data has lost its repeated items."""
     if type(before) is type(after) is dict:

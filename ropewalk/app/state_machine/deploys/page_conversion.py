@@ -6,15 +6,17 @@ further work of `migrations._fill`.
 Checked by: tests/app/test_page_conversion.py
 """
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from time import monotonic
 from typing import Any, Final, NamedTuple, cast
 
 import msgspec
 
+from ropewalk.app.database.evolution.losses import loss_between, lost_paths
 from ropewalk.app.database.limits import RECORD_RESULT_BYTES
 from ropewalk.app.database.rows.codec import MARK, TAG_BYTES
 from ropewalk.app.database.rows.definitions import StoredIndex, StoredTable
+from ropewalk.app.database.rows.forms import without_tags
 from ropewalk.app.database.store.schema import GENERATION_BYTES, PREFIX_BYTES, Backfill
 from ropewalk.app.state_machine.deploys.index_build import note_if_refused
 
@@ -89,3 +91,14 @@ def migrated(table: StoredTable, key: bytes, stored: bytes) -> tuple[Any, bytes]
     if table.definition.key_of(row) != key:
         raise ValueError("its key would change")
     return row, json
+
+
+def check_lossless(table: StoredTable, stored: bytes, json: bytes, retyped: Collection[str]) -> None:
+    """Raise ValueError if a `retyped` field of a stored row loses members or digits in its migrated JSON."""
+    old, new = map(table.codec.clear_data, (table.renamed_fields(stored), msgspec.json.decode(json)))
+    for path in lost_paths({name: each for name, each in old.items() if name in retyped}, new, ""):
+        if not any(f"{path}.".startswith(f"{each}.") for each in table.definition.dropped):
+            raise ValueError(f"`{path}` would be lost")
+    for name in sorted(old.keys() & new.keys() & {*retyped}):
+        if loss := loss_between(without_tags(old[name]), without_tags(new[name]), name):
+            raise ValueError(loss)

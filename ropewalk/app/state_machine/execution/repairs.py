@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from ropewalk.app.callables.registry import Registry
+from ropewalk.app.database.evolution.losses import lost_paths
 from ropewalk.app.database.limits import HISTORY_REMOVAL_BYTES
 from ropewalk.app.database.rows.codec import MARK
 from ropewalk.app.database.rows.codecs import reason_of
@@ -32,7 +33,6 @@ from ropewalk.app.database.transactions.registered_readers import REGISTER_READE
 from ropewalk.app.database.transactions.timer_hold import RESUME_TIMERS, resume_timers
 from ropewalk.app.database.transactions.transaction import Transaction, refuse_moving
 from ropewalk.app.errors import Refuse
-from ropewalk.app.state_machine.deploys.deploy_checks import lost_paths
 from ropewalk.app.state_machine.execution.imports import IMPORT, run_import
 from ropewalk.app.state_machine.execution.link_steps import run_link_letter, run_link_step
 from ropewalk.app.state_machine.execution.mirror_reports import REPORT_MIRROR, store_report

@@ -13,6 +13,7 @@ from typing import Any, Final, cast
 
 import msgspec
 
+from ropewalk.app.database.evolution.losses import lost_paths
 from ropewalk.app.database.rows.codec import MARK, TAG_BYTES
 from ropewalk.app.database.rows.definitions import StoredTable
 from ropewalk.app.database.rows.forms import without_tags
@@ -23,7 +24,6 @@ from ropewalk.app.database.store.keys import END, bounded, encode_key
 from ropewalk.app.database.transactions.queue import moment_of
 from ropewalk.app.database.transactions.transaction import Transaction, UnreadableRow
 from ropewalk.app.errors import Refuse
-from ropewalk.app.state_machine.deploys.deploy_checks import lost_paths
 from ropewalk.app.state_machine.repairs.messages import ValueRules
 from ropewalk.app.state_machine.repairs.stored_rows import read_row
 
