@@ -26,7 +26,7 @@ from ropewalk.app.errors import AppUsageError
 from ropewalk.app.state_machine.deploys import migrations
 from ropewalk.cli.background.workflows import misfit
 from ropewalk.coordination.workflows.client import journal_page
-from ropewalk.errors import Rejected
+from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
 from tests.runtime.partition.test_leader import seconds_pass
@@ -499,14 +499,16 @@ def test_a_row_that_can_t_be_migrated_doesn_t_block_the_next_migration():
         assert ([each.y for each in test.rows(mended.table)], machine_of(test).warnings) == ([200, 200], [])
 
 
-def test_a_row_that_can_t_be_indexed_is_named_and_replaced_and_blocks_nothing_else():
+def test_a_row_that_can_t_be_indexed_is_named_and_replaced_and_blocks_only_its_index():
     first = version(("x", int), index=lambda table: table.index("x"))
     new = version(("x", int), index=lambda t: (t.index("x"), t.index(name="share", key=lambda row: 60 // row.x))[1])
     with first.app.test() as test:
         first.do(lambda: [first.table.add(first.row(id_, x)) for id_, x in ((41, 0), (42, 0), (43, 2))])
         test.restart(new.app)
         assert "the row 41 can't be migrated" in machine_of(test).warnings[0]
-        assert new.do(lambda: new.index.find(30).first().id) == 43
+        assert new.do(lambda: new.table[43].x) == 2
+        with pytest.raises(NotAccepted, match="index share"):
+            new.do(lambda: new.index.find(30).first())
         with pytest.raises(AppUsageError, match="Its key is 41"):
             new.do(lambda: new.table[41])
         new.do(lambda: (new.table.put(new.row(41, 3)), new.table.__delitem__(42)))

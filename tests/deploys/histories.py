@@ -234,8 +234,13 @@ class DeployHistory:
 
     async def save(self, caller, id_):
         value, before = self.draw(caller, id_), self.model.versions[id_][-1]
-        if await self.call(caller, "save", caller.order(value), gives=value, reads=before) is not REFUSED:
-            known = self.server.release.identities
+        known = self.server.release.identities
+        resets = any((before or {}).get(each, each) != each for each in known - caller.release.identities)
+        if (
+            await self.call(caller, "save", caller.order(value), gives=value, reads=before, resets=resets)
+            is not REFUSED
+        ):
+            self.require(not resets, f"Release {caller.release.number} has reset a field of {before}.")
             kept = {key: each for key, each in (before or {}).items() if type(key) is int and key not in known}
             self.model.versions[id_].append(kept | {key: each for key, each in value.items() if each != key})
 
@@ -281,7 +286,9 @@ class DeployHistory:
         if await self.call(caller, "send", *arguments, gives=value) is REFUSED:
             self.model.waiting.remove(ticket)
 
-    async def call(self, caller, name, *arguments, key=None, gives=None, reads=None, gets=None, is_retry=False):
+    async def call(
+        self, caller, name, *arguments, key=None, gives=None, reads=None, gets=None, is_retry=False, resets=False
+    ):
         """Return a call's result, or REFUSED. It `gives` a value, `reads` a stored one, and `gets` one back."""
         own, server = caller.release, self.server.release
         is_newer = gives and loses(server, gives)
@@ -295,6 +302,7 @@ class DeployHistory:
             is_expected = (
                 (is_newer and isinstance(error, NotAccepted))
                 or (reads and reads["state"] >= server.members and "only a later release" in str(error))
+                or (resets and code == "outdated_caller")
                 or (gets and own.unit != server.unit and code == "outdated_caller")
                 or (gets and gets["state"] >= own.members and "`state`" in str(error))
                 or (is_retry and (loses(server, gets) or own.unit != server.unit) and code == "result_outdated")

@@ -4,7 +4,6 @@ import asyncio
 from contextlib import aclosing, asynccontextmanager, closing, contextmanager
 from dataclasses import field
 from types import SimpleNamespace
-from typing import Annotated
 from uuid import UUID, uuid4
 
 import msgspec
@@ -232,24 +231,3 @@ def test_an_old_client_s_value_is_not_lost_in_an_undeclared_rename():
         test.restart(new.app)
         with pytest.raises(Refuse, match="renames or drops `x`"):
             saved_by(old, new, test, id=1, x=5)
-
-
-def test_a_value_that_only_a_new_node_s_bound_allows_waits_for_the_deploy():
-    def release(limit):
-        app = App("shop")
-
-        @app.command
-        def pay(cents: Annotated[int, msgspec.Meta(le=limit)]) -> None:
-            pass
-
-        return SimpleNamespace(**locals())
-
-    old, new = release(10), release(100)
-    with new.app.test():
-        new.app.code.has_peers = True
-        call = new.pay.call_from(b'{"cents":50}')
-    with old.app.test() as test:
-        with pytest.raises(NotAccepted, match="another node accepts"):
-            old.pay.result_in(test.call_sync(old.pay, call, Options("k")))
-        test.restart(new.app)
-        assert test.call_sync(new.pay, call, Options("k")) == b"=null"

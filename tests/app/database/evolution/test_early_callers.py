@@ -104,7 +104,7 @@ def test_the_refusal_of_a_parameter_that_a_rollback_brings_back_is_not_stored():
 def test_the_refusal_by_a_bound_that_the_deploy_loosens_is_not_stored():
     old, new = shop(sell=bounded), shop(sell=first)
     with old.app.test() as test:
-        with pytest.raises(Refuse, match="invalid_argument"):
+        with pytest.raises(NotAccepted, match="Finish the deploy"):
             forward(new, old, 7)
         test.restart(new.app)
         assert forward(new, new, 7) == "first"
