@@ -129,13 +129,9 @@ class DeterminismChecker:
     """A second process that applies the records of one node, to compare the results.
 
     If the user has asked for the check (`is_requested`), it logs a warning when it can't run.
-
-    For a `Definition`, a difference in the second process is only logged. Earlier releases skipped that process, so
-    such a program may be in production.
     """
 
     def __init__(self, service: Service | Definition, *, is_requested: bool = False) -> None:
-        self._only_logs = isinstance(service, Definition)
         service, site, peers = service if isinstance(service, Definition) else Definition(service)
         self._log_level = logging.WARNING if is_requested else logging.DEBUG
         self.difference: Difference | None = None
@@ -218,16 +214,9 @@ class DeterminismChecker:
                 self._give_up(str(error))
                 continue
             if isinstance(message, _Apply) and (difference := _difference(message, expected, made)):
-                self._report(difference)
+                self.difference = self.difference or difference
         if not self.unavailable:
             self._process.forget(self._session)
-
-    def _report(self, difference: Difference) -> None:
-        if self._only_logs:
-            LOG.error("%s The node keeps serving, and compares no further records.", difference)
-            self.unavailable = "The second process has another state."
-        else:
-            self.difference = self.difference or difference
 
 
 def _effects_of(outcome: Outcome | None) -> Mapping[str, bytes]:

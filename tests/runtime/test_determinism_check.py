@@ -197,15 +197,16 @@ def test_a_script_is_made_again_without_running_it_again(script: str, printed: s
     assert (tmp_path / "runs").read_text() == "once "
 
 
-@pytest.mark.parametrize(("name", "errors"), [("silent", 1), ("sound", 0)])
-def test_a_difference_of_a_service_beside_an_app_is_only_logged(caplog, name, errors):
-    async def main() -> None:
-        async with App("shop").open("memory:", together=[getattr(hall, name)], check=True) as node:
+def test_a_difference_of_a_service_beside_an_app_stops_the_node():
+    async def main(service) -> None:
+        async with App("shop").open("memory:", together=[service], check=True) as node:
             for buyer in BUYERS:
-                await node.companions["hall"].call(Come(buyer))
+                with suppress(OutcomeUnknown):
+                    await node.companions["hall"].call(Come(buyer))
 
-    asyncio.run(main())
-    assert caplog.text.count("stored other values in another process") == errors
+    asyncio.run(main(hall.sound))
+    with pytest.raises(NotDeterministic, match="stored other values in another process"):
+        asyncio.run(main(hall.silent))
 
 
 @pytest.mark.parametrize(
@@ -216,9 +217,9 @@ def test_a_difference_of_a_service_beside_an_app_is_only_logged(caplog, name, er
         ("sound_at_sites", ["--site", "north"], 0),
     ],
 )
-def test_a_service_that_flags_have_changed_is_compared_and_keeps_serving(capfd, name, flags, errors):
+def test_a_service_that_flags_have_changed_is_compared(capfd, name, flags, errors):
     with running("serve", f"tests.runtime.hall:{name}", "--check", *flags, environment={}) as node:
         httpx.post(f"{node.url}/commands/Come", json={"buyer": "ada"}).raise_for_status()
-        assert node.stop() == 0
+        assert node.stop() == errors
     log = capfd.readouterr().err
-    assert (log.count("is not deterministic"), log.count("No check in a second process")) == (errors, 0)
+    assert ("is not deterministic" in log, "No check in a second process" in log) == (bool(errors), False)
