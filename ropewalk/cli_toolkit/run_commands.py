@@ -4,7 +4,7 @@ Checked by: tests/coordination/sagas/test_cli.py, tests/coordination/workflows/t
 """
 
 import secrets
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple, NotRequired, TypedDict
 from urllib.parse import quote
 
@@ -33,10 +33,12 @@ class Runs(NamedTuple):
     path: str
     titles: Mapping[str, str]
     where: str
+    stored_id: Callable[[str], str] = str
+    """Returns a run's id for the text that an operator has given."""
 
     def at(self, id_: str) -> str:
         """Return the URL path of a run. Its id may contain any character except `/`."""
-        return f"{self.path}/{quote(id_, safe='')}"
+        return f"{self.path}/{quote(self.stored_id(id_), safe='')}"
 
     def print_list(self, *, state: str | None, limit: int, url: str, as_json: bool) -> None:
         """Print runs in the order of their ids."""

@@ -5,16 +5,17 @@ import time
 
 import pytest
 
-from ropewalk import App, Flow, Refuse
+from ropewalk import App, Flow, Refuse, this_step
 from ropewalk.coordination.workflows import client, incidents
 from ropewalk.coordination.workflows.limits import INCIDENTS_MAX
 from ropewalk.errors import Rejected
 from ropewalk.http.builtin_routes.dead_letter_routes import RetryAside, retry_aside
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
+from tests.app.node.effects.journals import discard_incidents
 from tests.waiting import until
 
-app, errors = App("tickets"), []
+app, errors, refunds = App("tickets"), [], []
 
 
 @app.workflow(reuse="same")
@@ -47,7 +48,7 @@ async def charge() -> None:
 
 
 async def refund() -> None:
-    raise AssertionError("A refused step is not undone.")
+    refunds.append(this_step().result)
 
 
 @app.workflow(on_failure="compensate")
@@ -69,8 +70,8 @@ def kept(test):
 @pytest.mark.parametrize(
     ("story", "values"),
     [
-        ("start, paid=1, paid=1, 30, paid=1", []),
-        ("start, 11, paid=1, paid=1, 30, paid=1", [1]),
+        ("start, paid=1, paid=1, 30, paid=1", [1, 1]),
+        ("start, 11, paid=1, paid=1, 30, paid=1", [1, 1, 1]),
         ("start, 30, paid=1", [1]),
         ("start, paid=1, paid=2", [2]),
         ("paid=1 paid=2, start", [2]),
@@ -83,7 +84,7 @@ def kept(test):
         ("start, cancel start paid=1 cancel", [1]),
     ],
 )
-def test_each_unread_answer_is_kept_once_and_then_expires(story, values, caplog):
+def test_each_unread_answer_is_kept_until_it_is_discarded(story, values, caplog):
     """A story has commands, and pauses in minutes."""
     with app.test() as test:
         for part in f"{story}, 25".split(", "):
@@ -91,13 +92,13 @@ def test_each_unread_answer_is_kept_once_and_then_expires(story, values, caplog)
                 act.call_sync(part.split())
             test.advance(minutes=int(part) if part.isdigit() else 0)
         test.restart()
-        assert [each.kind for each in journal(test).findings(test._now_ns)] == ["workflow_incidents"] * len(values)
+        assert [each.kind for each in journal(test).findings(test._now_ns)] == ["workflow_incidents"]
         assert caplog.text.count("an answer that no run has read") == len(values)
-        test.advance(days=6)
+        test.advance(days=30)
         assert [(each.id, each.value) for each in kept(test)] == [("checkout:7", each) for each in values]
-        assert (list(journal(test).findings(test._now_ns)), test.next_due_in) == ([], None)
-        test.advance(days=1)
-        assert kept(test) == []
+        assert test.next_due_in is None
+        discard_incidents(test, "checkout:7")
+        assert (list(journal(test).findings(test._now_ns)), kept(test)) == ([], [])
         test.advance(days=90)
         assert test._due_times_ns() == []
 
@@ -141,10 +142,12 @@ async def test_a_retry_turns_the_dead_letter_of_an_unclaimed_answer_into_an_inci
 @pytest.mark.parametrize(("failures", "has_undo", "steps"), [(1, True, ["charge"]), (0, True, []), (1, False, [])])
 def test_a_refusal_is_an_incident_if_a_failed_attempt_may_need_the_undo(form, failures, has_undo, steps):
     errors[:] = [Refuse("declined")] + [TimeoutError()] * failures
+    refunds.clear()
     with app.test() as test:
         with pytest.raises(Refuse, match="declined"):
             order.call_sync(form, has_undo)
         assert [each.step for each in kept(test)] == steps
+    assert refunds == [None] * len(steps)
 
 
 @pytest.mark.parametrize("form", ["plain", "job"])

@@ -3,7 +3,6 @@
 import asyncio
 from datetime import UTC, datetime, timedelta
 from email.utils import format_datetime
-from http import HTTPStatus
 from itertools import pairwise
 
 import pytest
@@ -12,10 +11,7 @@ from ropewalk import App, Flow, Refuse, RetryAfter
 from ropewalk.app.errors import AppUsageError
 from ropewalk.app.node.background.job_service import kinds_of
 from ropewalk.coordination.jobs import running_jobs
-from ropewalk.coordination.jobs.messages import Poll
 from ropewalk.errors import Failed
-from ropewalk.http.clients.client import ServiceClient
-from ropewalk.http.problems import Problem
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.app.node.effects.journals import virtual_node
@@ -135,24 +131,6 @@ def test_a_named_pause_uses_a_try():
 
     run_virtual(main())
     assert len(attempts) == 3
-
-
-def test_a_node_that_refuses_named_pauses_gets_the_failure_without_one(monkeypatch):
-    app, job, attempts = limited("job", [300])
-    ask = ServiceClient.ask
-
-    async def ask_release_0_7(client, endpoint, body, **options):
-        if isinstance(body, Poll) and any(each.pause_ms for each in body.results):
-            raise Problem(HTTPStatus.UNPROCESSABLE_ENTITY, "invalid_body", "Unknown field: pause_ms")
-        return await ask(client, endpoint, body, **options)
-
-    async def main():
-        async with virtual_node(app):
-            await job.call()
-
-    monkeypatch.setattr(ServiceClient, "ask", ask_release_0_7)
-    run_virtual(main())
-    assert pauses_between(attempts) == [1]
 
 
 @pytest.mark.parametrize(

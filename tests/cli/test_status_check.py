@@ -51,7 +51,7 @@ def test_only_the_ignored_kind_of_warning_passes_the_check():
             await until(console.nodes["late"].cluster.attention.entries)
             for kind, code in ("archive", 1), ("workflow_incidents", 0):
                 words = "status", "--url", console.url, "--check", "--ignore", kind
-                assert "Recent incidents" in await command(*words, code=code)
+                assert "Incidents in late-workflows" in await command(*words, code=code)
 
     asyncio.run(main())
 

@@ -186,6 +186,7 @@ workflow abandon 1 --who ann --why law
 workflow answer 1 pay true --who ann
 workflow cancel 1 --who ann --why law
 workflow check tests.cli.ordering:OLD
+workflow discard-incidents 1 --who ann --why law
 workflow incidents
 workflow list
 workflow pause 1 --who ann --why law

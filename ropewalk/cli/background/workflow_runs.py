@@ -15,7 +15,7 @@ from ropewalk.cli_toolkit.client import CommandClient, Denied, Json, Refusal, js
 from ropewalk.cli_toolkit.tables import moment
 from ropewalk.cli_toolkit.terminal import say
 from ropewalk.coordination.jobs.owners import WORKFLOW_QUEUES
-from ropewalk.coordination.workflows.messages import View
+from ropewalk.coordination.workflows.messages import View, stored_id
 from ropewalk.coordination.workflows.state import RETRYING, State
 from ropewalk.coordination.workflows.timeline import RUN_STATES, FailedAttempt, steps_of
 
@@ -38,7 +38,7 @@ def newest(client: CommandClient, *, queue: str | None, state: str | None) -> It
 
 def find(client: CommandClient, id_: str) -> View | None:
     """Return a run with its journal, or None if there is no such run."""
-    if not id_.strip(".") or "/" in id_ or not id_.isprintable():
+    if not id_.strip(".") or ("/" in id_ and ":" not in id_) or not id_.isprintable():
         return None
     try:
         return msgspec.convert(client.get(_path(id_), json_of(View)), View)
@@ -97,7 +97,7 @@ def act(client: CommandClient, verb: str, ids: Iterable[str], *, who: str, why: 
 
 
 def _path(id_: str) -> str:
-    return f"/workflows/{quote(id_, safe='')}"
+    return f"/workflows/{quote(stored_id(id_), safe='')}"
 
 
 def _as_job(run: Json) -> Json:

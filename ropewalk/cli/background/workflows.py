@@ -3,6 +3,7 @@
 Checked by: tests/coordination/workflows/test_cli.py
 """
 
+import secrets
 import shlex
 from collections import Counter
 from collections.abc import Iterator, Sequence
@@ -38,7 +39,7 @@ from ropewalk.cli_toolkit.run_commands import Runs, Summary, text_of, value_of
 from ropewalk.cli_toolkit.tables import moment, print_rows, print_table
 from ropewalk.cli_toolkit.terminal import say
 from ropewalk.console.masking import masked_text
-from ropewalk.coordination.workflows.messages import JournalPage, Listed, ListedIncident, View
+from ropewalk.coordination.workflows.messages import JournalPage, Listed, ListedIncident, View, function_of, stored_id
 from ropewalk.coordination.workflows.misfits import misfit_of, replay_warnings
 from ropewalk.coordination.workflows.replay import missing, workflow_of
 from ropewalk.coordination.workflows.selections import RunsChanged
@@ -55,7 +56,7 @@ _JOURNAL_TITLES: Final = {
 _INCIDENT_TITLES: Final = {name: name for name in ("id", "time", "kind", "step", "value", "why", "who")}
 
 _MISFIT_TITLES: Final = {"id": "id", "workflow": "workflow", "misfit": "what doesn't fit"}
-_WORKFLOWS: Final = Runs("/workflows", _RUN_TITLES, "the run's journal")
+_WORKFLOWS: Final = Runs("/workflows", _RUN_TITLES, "the run's journal", stored_id)
 
 
 _signed: Final = signed(_WORKFLOWS.where)
@@ -138,10 +139,40 @@ def show(client: CommandClient, *, id_: str, number: int | None, as_json: bool) 
 def incidents(client: CommandClient, *, as_json: bool) -> None:
     """List dropped answers, and steps whose effect is in doubt.
 
-    Each may stand for a payment that no run has dealt with. They are kept for a week.
+    Each may stand for a payment that no run has dealt with. They stay until you discard them.
     """
     rows = list(client.items("/workflow-incidents", json_of(ListedIncident)))
     print_rows(_INCIDENT_TITLES, rows, as_json=as_json, shown=_shown)
+
+
+@workflow.command("discard-incidents")
+@click.argument("ids", metavar="[ID]...", nargs=-1)
+@click.option("--step", help="Only those of this step or signal.")
+@click.option("--all", "is_for_all", is_flag=True, help="In place of ids: those of all runs.")
+@actor_options("the node's log")
+@with_client
+def discard_incidents(
+    client: CommandClient,
+    *,
+    ids: tuple[str, ...],
+    step: str | None,
+    is_for_all: bool,
+    who: str,
+    why: str,
+    as_json: bool,
+) -> None:
+    """Delete the incidents of runs, once you have dealt with them."""
+    if bool(ids) == is_for_all:
+        raise click.UsageError("Give either the ids of runs, or --all.")
+    cursors, chosen = dict[str, list[str]](), set(map(stored_id, ids))
+    for row in client.items("/workflow-incidents", json_with(id=str, step=str, cursor=str)):
+        if (is_for_all or row["id"] in chosen) and step in (None, row["step"], function_of(row["step"])):
+            cursors.setdefault(row["id"], []).append(row["cursor"])
+    count = 0
+    for id_, own in cursors.items():
+        path, body = f"{_WORKFLOWS.at(id_)}/discard-incidents", {"cursors": own, "who": who, "why": why}
+        count += client.post(path, body, json_with(discarded=int), key=secrets.token_hex(16))["discarded"]
+    print_result({"discarded": count}, f"{count} discarded", as_json=as_json)
 
 
 def _shown(row: Json) -> Json:
@@ -230,9 +261,9 @@ retry = _add_change(
     "A run that has ended because a step used up its tries goes on too, if nothing was undone. Name it, or select "
     "such runs with --state compensated. A run that is retrying makes its next attempt at once.",
 )
-click.option("--accept", is_flag=True, help="Let the code drop a step in doubt, or undo one with other arguments.")(
-    retry
-)
+click.option(
+    "--accept", is_flag=True, help="Let the code drop a step in doubt or an undo, or change an undo's arguments."
+)(retry)
 abandon = _WORKFLOWS.action(
     workflow, "abandon", "End a stuck run as it is. Nothing more is called, and nothing is undone."
 )

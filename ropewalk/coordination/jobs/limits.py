@@ -32,6 +32,9 @@ WORKER_BODY_BYTES: Final = 2 * BATCH_BYTES_MAX
 JOB_DATA_BYTES_MAX: Final = 131_072
 """Maximum size of a job's arguments or result up to release 0.7.0. It applies to the runs that began then."""
 
+RECEIPTS_BYTES_MAX: Final = 262_144
+"""Total size of the replies to one job's or step's keyed commands that are kept for its later attempts."""
+
 JOB_ID_CHARS_MAX: Final = 1_024
 """Maximum length of a job's id: room for the id of a workflow run and the name of its step."""
 

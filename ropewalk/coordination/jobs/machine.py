@@ -70,7 +70,7 @@ class RecordPreview(NamedTuple):
 class JobMachine(StoreMachine, ReportingMachine):
     """The queues and schedules of one service: see `core.machine.Machine` and `Resharding`."""
 
-    version: Final = 8
+    version: Final = 9
     """Version 2 isolates the jobs that may kill their workers, and reads the last two fields of `Enqueue`.
 
     Version 3 splits off queues. Version 4 keeps a cancellation for the start that it has overtaken.
@@ -81,6 +81,7 @@ class JobMachine(StoreMachine, ReportingMachine):
     It also withholds a workflow's activation from a worker that can't read it, and last tries from standing polls.
     Version 8 follows a queue's total limits, and the pause that a failed attempt names.
     It also takes values of up to `VALUE_BYTES_MAX`.
+    Version 9 keeps a job's `receipts`, and its `successor`.
     """
 
     def __init__(self, name: str, store: OrderedStore, partition: int = 0) -> None:
@@ -147,7 +148,7 @@ class JobMachine(StoreMachine, ReportingMachine):
             except _UNREADABLE:
                 failures.append(Failure(Step.MESSAGE, index, "TypeError: This is not a command of the job queue."))
                 continue
-            if batch.version < 8:
+            if batch.version < 9:
                 command = _as_of_version(batch.version, command)
             if batch.version < 5 and isinstance(command, Enqueue):
                 command = msgspec.structs.replace(command, nonce=0, stamp=b"")
@@ -165,7 +166,7 @@ class JobMachine(StoreMachine, ReportingMachine):
                 reply = begin_split(command.name, self._catalog, self._split, self._place, change.sent)
                 self._note_topology()
             else:
-                reply = change.apply(command if batch.version >= 8 else _as_of_version(batch.version, command))
+                reply = change.apply(command if batch.version >= 9 else _as_of_version(batch.version, command))
             replies.append(_ENCODE(reply))
         change.finish()
         if self.topology.is_splitting:
@@ -301,9 +302,12 @@ class JobMachine(StoreMachine, ReportingMachine):
 
 
 def _as_of_version(version: int, command: Command) -> Command:
-    """Return a command as a leader before version 8 has read it."""
+    """Return a command as a leader before version 9 has read it."""
 
     def as_read(job: Enqueue) -> Enqueue:
+        job = job.as_of_version_8()
+        if version == 8:
+            return job
         job = job.as_of_version_7()
         if version == 7:
             return job
@@ -319,7 +323,7 @@ def _as_of_version(version: int, command: Command) -> Command:
             return replace(command, job=as_read(command.job))
         case Poll() if version < 7:
             return replace(command, is_standing=False)
-        case Define():
+        case Define() if version < 8:
             queues = [each.as_of_version_7() for each in command.queues]
             return replace(command, queues=[each.as_of_version_5() for each in queues] if version < 6 else queues)
     return command

@@ -168,6 +168,8 @@ class JobOptions(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """Hold this job for the archive, whatever its queue's settings say."""
     tries: Annotated[int, msgspec.Meta(ge=0, le=limits.TRIES_MAX)] = 0
     """Since version 7: this job's own tries, or 0 for its queue's."""
+    receipts: _Data = b""
+    """Since version 9: the `receipts` of the failed job that this one repeats."""
 
 
 NO_OPTIONS: Final = JobOptions()
@@ -208,6 +210,10 @@ class Enqueue(msgspec.Struct, frozen=True, tag="job_enqueue", omit_defaults=True
             return self.with_options(tries=limits.TRIES_DEFAULT)
         return self
 
+    def as_of_version_8(self) -> "Enqueue":
+        """Return the command without the field that machines before version 9 don't read."""
+        return self.with_options(receipts=b"") if self.options.receipts else self
+
     def as_of_version_7(self) -> "Enqueue":
         """Return the command without the fields that machines before version 8 don't read."""
         return msgspec.structs.replace(self, settings=self.settings.as_of_version_7()) if self.settings else self
@@ -241,6 +247,8 @@ class AttemptResult(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """Since version 7: this failure uses up all tries."""
     pause_ms: Annotated[int, msgspec.Meta(ge=0, le=limits.RETRY_AFTER_MAX_S * 1_000)] | None = None
     """Since version 8: the pause after this failure, in place of the queue's."""
+    receipts: _Data = b""
+    """Since version 9: the job's `receipts`, if this attempt has added one."""
 
 
 class Poll(msgspec.Struct, frozen=True, tag="job_poll", omit_defaults=True):
@@ -287,6 +295,10 @@ class Extend(msgspec.Struct, frozen=True, tag="job_extend"):
 
     ids: _Ids
     lease_ms: _LeaseMs
+
+
+A_COMMAND: Final = "a command"
+"""The `who` of a cancellation by an app's command, and not by an operator."""
 
 
 class CancelJobs(msgspec.Struct, frozen=True, tag="job_cancel", omit_defaults=True):
@@ -390,6 +402,7 @@ class LeasedJob(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """The releases that are newer than the worker's."""
     run_number: int = 0
     context: bytes = b""
+    receipts: bytes = b""
 
 
 class Polled(msgspec.Struct, frozen=True, tag=True):
@@ -448,6 +461,7 @@ class JobEnded(msgspec.Struct, frozen=True, tag="job_ended", gc=False):
     error: str = ""
     failures: int = 0
     stamp: bytes | msgspec.UnsetType = msgspec.UNSET
+    receipts: bytes | msgspec.UnsetType = msgspec.UNSET
 
 
 # Queries.

@@ -19,7 +19,7 @@ from typing import Final
 import msgspec
 
 from ropewalk.coordination.jobs.fifo import Fifo
-from ropewalk.coordination.jobs.messages import Attempt, JobState, QueueSettings, ScheduleView
+from ropewalk.coordination.jobs.messages import Attempt, Enqueue, JobState, QueueSettings, ScheduleView
 from ropewalk.coordination.jobs.releases import Releases
 from ropewalk.core.codec import checksum
 from ropewalk.core.lsm.ordered_store import OrderedStore
@@ -82,6 +82,9 @@ class Job(msgspec.Struct, array_like=True, gc=False):
     held_at: tuple[int, int] | None = None
     is_archived: bool = False
     tries: int = 0
+    receipts: bytes = b""
+    successor: Enqueue | None = None
+    """With `reuse="new"`, a command's `enqueue` since this job began. It follows its end, with its arguments."""
 
     @property
     def incarnation(self) -> int:

@@ -81,6 +81,7 @@ _CANCELLATION_ROWS: Final = msgspec.msgpack.Decoder(tuple[Issued, int])
 _FIELDS_BEFORE_5: Final = Job.__struct_fields__.index("nonce")
 _FIELDS_BEFORE_6: Final = Job.__struct_fields__.index("run_number")
 _FIELDS_BEFORE_7: Final = Job.__struct_fields__.index("tries")
+_FIELDS_BEFORE_9: Final = Job.__struct_fields__.index("receipts")
 
 # The kinds of timers.
 _CANCELLATION: Final = b"c"
@@ -147,6 +148,7 @@ class Transitions:
         self._is_version_6 = version >= 6
         self._is_version_7 = version >= 7
         self._is_version_8 = version >= 8
+        self._is_version_9 = version >= 9
         self.record = 0, 0
         self._sees_all_leases = True
         self._leases_in_bulk = True
@@ -193,7 +195,7 @@ class Transitions:
             case messages.Extend(ids, lease_ms):
                 return self._each(ids, lambda job: self._extend(job, lease_ms))
             case messages.CancelJobs(ids, who, why):
-                return self._each(ids, lambda job: self._cancel(job, _note("Cancelled", who, why)))
+                return self._each(ids, lambda job: self._cancel(job, who, why))
             case messages.RemoveJobs(ids):
                 return self._each(ids, self._remove)
             case messages.RetryJobs(ids, who, why):
@@ -230,7 +232,7 @@ class Transitions:
             if not issued.was_overtaken_by(_CANCELLATION_ROWS.decode(row)[0]):
                 self._store.delete(key)
             elif isinstance(reply, Changed) or (isinstance(reply, Enqueued) and reply.is_new):
-                self.receive(messages.CancelJobs([command.id], "a command"))
+                self.receive(messages.CancelJobs([command.id], messages.A_COMMAND))
         return reply
 
     def finish(self) -> None:
@@ -261,6 +263,10 @@ class Transitions:
             layout = command.layout if self._is_version_2 else ()
             if known.queue != command.queue or not are_equal(known.arguments, command.arguments, layout):
                 return Refused("id_used", "This key was used before with other arguments. Use a new one.")
+            if reuse == "new" and command.replaces_cancelled and self._is_version_9 and self._has_begun(known):
+                # It may have read its rows before the enqueuing command changed them.
+                known.successor = known.successor or replace(command, arguments=b"", layout=(), stamp=b"")
+                self._save(known)
             return Enqueued(command.id, is_new=False)
         if command.queue not in self._catalog.queues and len(self._catalog.queues) >= limits.QUEUES_MAX:
             return Refused("full", f"There are {limits.QUEUES_MAX} queues already.")
@@ -278,6 +284,7 @@ class Transitions:
             self._now_ns, nonce=command.nonce or runs, stamp=command.stamp, run_number=runs if reuse == "new" else 0,
             start_id=command.options.start_id, context=command.options.context,
             after_archive=command.options.after_archive, tries=command.options.tries,
+            receipts=command.options.receipts,
         )  # fmt: skip
         if command.stamp != self._last_stamp and command.stamp and self._is_version_5:
             self._last_stamp = command.stamp
@@ -286,6 +293,9 @@ class Transitions:
         self.added.append((number, max(command.due_ns, self._log_ns), self.cause))
         self._schedule(job, command.due_ns and command.due_ns + self._catalog.offset_ns, command.settings)
         return Enqueued(command.id, is_new=True)
+
+    def _has_begun(self, job: Job) -> bool:
+        return job.last_attempt > 0 or job.id in self._catalog.leases
 
     def _is_replaced(self, known: Job, command: Enqueue, reuse: messages.Reuse) -> bool:
         """Return True if a new job takes a known one's id. A dead letter keeps it, since it awaits a decision."""
@@ -463,7 +473,7 @@ class Transitions:
         """Add new leases to `jobs`: the highest priority first, and among equals the queue served longest ago."""
         known = self._catalog.queues
         queues = [self._queue(name) for name in self._queues_for(poll) if name in known and known[name].is_ready]
-        size = sum(len(job.arguments) + len(job.stamp) + len(job.context) for job in jobs)
+        size = sum(len(job.arguments) + len(job.stamp) + len(job.context) + len(job.receipts) for job in jobs)
         taken = {*poll.holding, *((each.id, each.attempt) for each in poll.results)}
         while len(jobs) < poll.limit and size < limits.POLL_BYTES and len(self._catalog.leases) < limits.RUNNING_MAX:
             turns = [(queue, lane) for queue in queues if (lane := self._next_lane(queue)) is not None]
@@ -476,7 +486,7 @@ class Transitions:
                 if size >= limits.POLL_BYTES:
                     return
             job = self._job(int.from_bytes(lane.waiting[max(lane.waiting)].first(self._store)))
-            if jobs and len(job.arguments) + len(job.context) > limits.POLL_BYTES:
+            if jobs and len(job.arguments) + len(job.context) + len(job.receipts) > limits.POLL_BYTES:
                 return
             if poll.is_standing and (job.last_attempt or (job.tries or self._settings(job.queue).tries) == 1):
                 return
@@ -488,7 +498,7 @@ class Transitions:
                     continue
                 self._suspects[poll.worker] = job
             jobs.append(self._lease(job, queue, lane, poll.worker, until_ns, taken))
-            size += len(job.arguments) + len(job.stamp) + len(job.context)
+            size += len(job.arguments) + len(job.stamp) + len(job.context) + len(job.receipts)
 
     def _lease_in_bulk(
         self,
@@ -516,7 +526,7 @@ class Transitions:
             job = JOB_ROWS.decode(store.get(JOBS + waiting.first(store)) or b"")
             if job.last_attempt or size >= limits.POLL_BYTES or (job.id, 1) in taken:
                 break
-            job_bytes = len(job.arguments) + len(job.context)
+            job_bytes = len(job.arguments) + len(job.context) + len(job.receipts)
             if job_bytes > limits.POLL_BYTES:
                 break
             waiting.remove(store, job.slot)
@@ -621,6 +631,7 @@ class Transitions:
             newer=self._newer,
             run_number=job.run_number,
             context=job.context,
+            receipts=job.receipts,
         )
 
     def _renew(self, lease: Lease, until_ns: int) -> None:
@@ -643,6 +654,8 @@ class Transitions:
         if (lease := self._lease_of(worker, report.id, report.attempt)) is not None:
             leased = self._job(lease.number)
             leased.result_stamp = report.stamp if self._is_version_5 else b""
+            if report.receipts and self._is_version_9:
+                leased.receipts = report.receipts
             self._end_attempt(
                 leased, report.outcome, result=report.result, error=report.error, is_declined=report.is_declined,
                 is_final=report.is_final and self._is_version_7,
@@ -748,12 +761,18 @@ class Transitions:
         if job.reply_to:
             error = job.note if state is JobState.CANCELLED else job.attempts[-1].error
             ended = JobEnded(job.id, state, job.result, error, job.failures, job.result_stamp or msgspec.UNSET)
+            if job.receipts and state is JobState.FAILED:
+                ended = replace(ended, receipts=job.receipts)
             self.sent.append((Message(job.reply_to, _ENCODE(ended)), -job.number))
         kept_ns = self._settings(job.queue).kept_ns
         # The sender of a job with `reply_to` deals with its failure.
         if state is JobState.FAILED and not job.reply_to:
             self._queue(job.queue).failed += 1
             self._store.put(FAILED + job.number.to_bytes(8), job.queue.encode())
+        elif job.successor is not None:
+            self._forget(job)
+            self._enqueue(replace(job.successor, arguments=job.arguments, stamp=job.stamp))
+            return
         elif kept_ns:
             self._set_timer(self._now_ns + kept_ns, _FORGET, job.number.to_bytes(8) + self._now_ns.to_bytes(8))
         else:
@@ -761,7 +780,12 @@ class Transitions:
             return
         self._save(job)
 
-    def _cancel(self, job: Job, note: str) -> Refused | None:
+    def _cancel(self, job: Job, who: str, why: str) -> Refused | None:
+        note = _note("Cancelled", who, why)
+        # An operator who discards a dead letter doesn't mean the work that waits behind it.
+        if job.successor is not None and (who == messages.A_COMMAND or not _is_dead_letter(job)):
+            job.successor = None
+            self._save(job)
         if (lease := self._catalog.leases.get(job.id)) is not None:
             # The lease stays until the worker has stopped, so that `at_once` holds.
             lease.cancelled_by = note
@@ -940,8 +964,10 @@ class Transitions:
 
     def _save(self, job: Job) -> None:
         row: object
-        if self._is_version_7:
+        if self._is_version_9:
             row = job
+        elif self._is_version_7:
+            row = msgspec.structs.astuple(job)[:_FIELDS_BEFORE_9]
         elif self._is_version_6:
             row = msgspec.structs.astuple(job)[:_FIELDS_BEFORE_7]
         else:

@@ -51,6 +51,7 @@ from ropewalk.coordination.jobs.messages import (
     UnstorableResult,
 )
 from ropewalk.coordination.jobs.owners import WORKFLOW_QUEUES
+from ropewalk.coordination.jobs.receipts import changed_receipts
 from ropewalk.coordination.jobs.releases import ACTIVATION_FORM
 from ropewalk.coordination.jobs.retry_after import pause_ms_of
 from ropewalk.coordination.jobs.standing_polls import STANDING_POLL, StandingPoll
@@ -503,6 +504,8 @@ class Worker:
                 report = self._failure(
                     job, error, timeout_s=kind.timeout_s if timeout and timeout.expired() else None
                 )
+                if receipts := changed_receipts():
+                    report = msgspec.structs.replace(report, receipts=receipts)
         meter.time(perf_counter() - began_s)
         del self._running[held]
         self._results.append(AttemptResult(*held, AttemptOutcome.RELEASED) if held in self._cancelled else report)
@@ -574,6 +577,9 @@ def error_text(error: BaseException, *, has_frames: bool = True, roots: tuple[st
 
 def _substitute(result: AttemptResult, error: Rejected) -> AttemptResult:
     """Return the report to send in place of one that the queue has rejected. Raise the error if this was that."""
+    if result.receipts:
+        # A node of release 0.9.0 refuses this field.
+        return msgspec.structs.replace(result, receipts=b"")
     mistake = UnstorableResult(f"The job ran, but the queue can't take its result: {error}")
     outcome = AttemptOutcome.REJECTED if result.outcome is AttemptOutcome.DONE else result.outcome
     text = error_text(mistake, has_frames=False)
@@ -588,7 +594,7 @@ def _first(results: Sequence[AttemptResult]) -> list[AttemptResult]:
     """Return as many results as fit one poll, and at least one."""
     first, size = list[AttemptResult](), 0
     for result in results[:JOBS_AT_ONCE_MAX]:
-        size += len(result.id) + len(result.result) + len(result.stamp) + 4 * len(result.error)
+        size += len(result.id) + len(result.result) + len(result.stamp) + len(result.receipts) + 4 * len(result.error)
         if first and size > POLL_BYTES:
             break
         first.append(result)

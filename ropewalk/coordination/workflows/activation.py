@@ -31,6 +31,7 @@ import msgspec
 from ropewalk.coordination.jobs.client import may_be_paused
 from ropewalk.coordination.jobs.limits import VALUE_BYTES_MAX, WRAPPED_VALUE_BYTES
 from ropewalk.coordination.jobs.messages import Declined, Enqueue, FinalFailure, LeasedJob, Stamped
+from ropewalk.coordination.jobs.receipts import RECEIPTS, Receipts
 from ropewalk.coordination.jobs.retry_after import pause_ms_of
 from ropewalk.coordination.jobs.value_sizes import size_problem
 from ropewalk.coordination.workflows.dispatch import child_id
@@ -83,12 +84,12 @@ from ropewalk.coordination.workflows.state import (
     SLOTS,
     WITH_UNDO,
     Arrival,
+    AttemptDetails,
     Entry,
     State,
     What,
     as_json,
     entry_key,
-    named_pause,
 )
 from ropewalk.coordination.workflows.step_executor import StepExecutor, is_cancelling
 from ropewalk.core.codec import decode_value, encode_value
@@ -740,6 +741,8 @@ class _Run:
                 raise self._stuck_at(ask, problem)
             value = HAS_UNDO if _may_leave_effect(cast(Do, ask.what)) else b""
             serial = self._next_serial() if ask.has_failed_job else 0
+            if receipts := self._replay.receipts.get((ask.name, False)):
+                target = target.with_options(receipts=receipts)
             note(What.ENQUEUED, job=_job_of(ask, target), value=value, why="" if value else undo_mark, serial=serial)
         else:
             note(
@@ -786,6 +789,7 @@ class _Run:
             return undoes or (self._may_try() and not ask.is_cancelled)
 
         STEP.set(self._step_for(ask, undoes=undoes))
+        RECEIPTS.set(receipts := Receipts(self._replay.receipts.get((ask.name, undoes), b"")))
         before = self._replay.failures.get((ask.name, undoes), _NO_FAILURES)
         failure = f"Failed {before.attempts} times: {before.why}" if before.attempts else ""
         # The log's time may have been set back, or this activation was enqueued before the failure.
@@ -869,7 +873,7 @@ class _Run:
                 await self._noted(
                     failed,
                     ask.name,
-                    value=encode_value(tried) if named_ms is None else named_pause(named_ms),
+                    value=AttemptDetails(named_ms, receipts.take_changed()).encoded() or encode_value(tried),
                     digest=ask.digest,
                     why=why[:WORDS_CHARS_MAX],
                     serial=self._serial,
@@ -1064,6 +1068,8 @@ class _Run:
                 result = (as_json(ask.done.value), ask.done.value_stamp) if ask.done else (b"", b"")
                 undone = UndoneStep(self._key_of(ask), function.module, function.name, *result)
                 job = job.with_options(context=encode_value(undone))
+            if receipts := self._replay.receipts.get(key):
+                job = job.with_options(receipts=receipts)
             await self._noted(What.UNDO_ENQUEUED, ask.name, job=job, serial=self._next_serial())
         await self._until(lambda: ask.is_undone or key in failures)
         return None if ask.is_undone else failures[key].why

@@ -20,6 +20,7 @@ from ropewalk.coordination.workflows.limits import RUNS_PAGE_MAX
 from ropewalk.coordination.workflows.machine import UNKNOWN
 from ropewalk.coordination.workflows.messages import (
     Answer,
+    DiscardIncidents,
     GetJournal,
     GetRun,
     GetSummary,
@@ -155,6 +156,14 @@ async def list_incidents(node: ServiceHandle, *, after: str = "", limit: int = P
     """
     rows = await list_all(_RUNS.companion(node), ListIncidents(after, limit), ListedIncident)
     return first_page(sorted(rows, key=attrgetter("cursor")), limit)[0][:limit]
+
+
+async def discard_incidents(
+    node: ServiceHandle, id_: str, cursors: list[str] | None = None, *, caller: CallOptions = ANYBODY
+) -> int:
+    """Delete the incidents of a run that have these cursors, or all of them. Return how many there were."""
+    reply: object = await call_companion(_RUNS.companion(node), DiscardIncidents(id_, cursors), caller)
+    return cast(int, not_refused(reply, caller.request_id))
 
 
 async def answer(

@@ -1,11 +1,11 @@
 """Incidents: the answers that no run has read, and the steps that have ended after an attempt of unknown outcome.
 
-Either may stand for a payment, or be harmless, and only the program's author knows which. So they are kept for an
-operator, but unlike dead letters they expire. They outlive their run.
+Either may stand for a payment, or be harmless, and only the program's author knows which. So they stay until an
+operator discards them, as dead letters do. They outlive their run.
 
 Pure:       no I/O, clock or randomness.
-Promise:    a run's id has at most `INCIDENTS_MAX`, each for `INCIDENTS_KEPT_S`; a repeated one is kept once, unless
-            it is a queued signal.
+Promise:    a run's id has at most `INCIDENTS_MAX`; a repeated one is kept once, unless it is a queued signal, or a
+            command's.
 Checked by: tests/app/test_incidents.py, tests/coordination/workflows/test_dispatch.py
 """
 
@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from ropewalk.coordination.workflows import backlog
 from ropewalk.coordination.workflows.limits import INCIDENTS_KEPT_S, INCIDENTS_MAX, INCIDENTS_REPORTED_S
-from ropewalk.coordination.workflows.messages import Answer, ForgetIncident, ListedIncident, Refused
+from ropewalk.coordination.workflows.messages import Answer, DiscardIncidents, ForgetIncident, ListedIncident, Refused
 from ropewalk.coordination.workflows.state import (
     INCIDENT_COUNT,
     INCIDENT_KEYS,
@@ -48,6 +48,7 @@ PAGE_MAX: Final = 32
 _PAGE_BYTES: Final = 2 * 1_048_576
 """The size of values at which a page ends early."""
 
+_KEYS_A_PAGE: Final = 100
 _S: Final = 10**9
 
 _KINDS: Final = {
@@ -69,20 +70,32 @@ _SHOWN_REASONS: Final = {
     "failed_step": "The step was given up after a failed attempt, which may have taken effect. "
     "Only an `undo` reverses that.",
     "refused_step": "The step was refused after a failed attempt, or by a call that it made. It may have taken "
-    "effect, and won't be undone.",
+    "effect. Only an `undo` reverses that.",
 }
 """Corrections of stored reasons, which replicas must keep equal. A cancellation ends a step before its last try."""
+
+_ACTION: Final = (
+    "See in `ropewalk workflow incidents` whether one needs a refund or another correction, and then use "
+    "`ropewalk workflow discard-incidents`. A deploy script can skip this: "
+    "`status --check --ignore workflow_incidents`."
+)
 
 _EVENT: Final = Publish("workflow_incident", SUBJECT, None)
 """A change has it once, and first, so that it doesn't displace the run's end from the retained events."""
 
 
 def with_answer(
-    state: Mapping[str, Value], applied: Applied[Value], answer: Answer, why: str, now_ns: int
+    state: Mapping[str, Value],
+    applied: Applied[Value],
+    answer: Answer,
+    why: str,
+    now_ns: int,
+    *,
+    may_repeat: bool = True,
 ) -> Applied[Value]:
-    """Return a change that also keeps a dropped answer."""
+    """Return a change that also keeps a dropped answer, unless that `may_repeat` an equal one which is kept."""
     incident = Incident(answer.id, "dropped_answer", answer.name, why, now_ns, encode_value(answer.value), answer.who)
-    return _with(state, applied, incident)
+    return _with(state, applied, incident, may_repeat=may_repeat)
 
 
 def with_refused_answer(
@@ -151,7 +164,9 @@ def with_late_step(
     return _with(state, applied, Incident(id_, "cancelled_step", step, _STEP_REASONS["cancelled_step"], now_ns))
 
 
-def _with(state: Mapping[str, Value], applied: Applied[Value], incident: Incident) -> Applied[Value]:
+def _with(
+    state: Mapping[str, Value], applied: Applied[Value], incident: Incident, *, may_repeat: bool = True
+) -> Applied[Value]:
     writes, effects = dict(applied.writes), list(applied.effects)
     if isinstance(run := state.get(incident.id), Run):
         incident = replace(incident, began_ns=run.began_ns)
@@ -164,12 +179,34 @@ def _with(state: Mapping[str, Value], applied: Applied[Value], incident: Inciden
             writes[key] = incident
             effects.append(At(incident.time_ns + INCIDENTS_KEPT_S * _S, ForgetIncident(key)))
             break
-        if not is_signal and replace(stored, time_ns=incident.time_ns, why=incident.why) == incident:
+        if may_repeat and not is_signal and replace(stored, time_ns=incident.time_ns, why=incident.why) == incident:
             return applied
     before = writes.get(INCIDENT_COUNT) or state.get(INCIDENT_COUNT)
     count = before.count if isinstance(before, IncidentCount) and _is_recent(before, incident.time_ns) else 0
     writes[INCIDENT_COUNT] = IncidentCount(count + 1, incident.time_ns, incident.kind)
     return Applied(applied.reply, writes, effects if _EVENT in effects else [_EVENT, *effects])
+
+
+def without_expiry(applied: Applied[Value]) -> Applied[Value]:
+    """Return a change without the timers by which versions up to 13 delete its incidents."""
+    effects = [
+        each for each in applied.effects if not (isinstance(each, At) and isinstance(each.command, ForgetIncident))
+    ]
+    return Applied(applied.reply, applied.writes, effects)
+
+
+def discard(state: Mapping[str, Value], command: DiscardIncidents) -> Applied[Value]:
+    """Delete some or all of the incidents of a run's id."""
+    prefix = f"{INCIDENT_KEYS}{command.id}/"
+    own = [key for key in keys_after(state, prefix, limit=INCIDENTS_MAX) if key.startswith(prefix)]
+    chosen = [key for key in own if command.cursors is None or key.removeprefix(INCIDENT_KEYS) in command.cursors]
+    return Applied(len(chosen), dict.fromkeys(chosen))
+
+
+def keys(state: Mapping[str, Value], after: str = "") -> list[str]:
+    """Return a page of the incidents' keys, from the first or `after` one."""
+    page = keys_after(state, after or INCIDENT_KEYS, limit=_KEYS_A_PAGE) if INCIDENT_COUNT in state else ()
+    return [key for key in page if key.startswith(INCIDENT_KEYS)]
 
 
 def listed(
@@ -206,15 +243,19 @@ def first_page(rows: Iterable[ListedIncident], limit: int) -> tuple[list[ListedI
     return page, False
 
 
-def findings(counted: Value | None, log: str, now_ns: int) -> Iterator[Finding]:
-    """Yield a finding if a partition's last incident is recent. Ids and values may be private, and are left out."""
+def findings(state: Mapping[str, Value], log: str) -> Iterator[Finding]:
+    """Yield a finding while a partition has incidents. Ids and values may be private, and are left out."""
+    if page := keys(state):
+        count = f"{len(page)} or more" if len(page) == _KEYS_A_PAGE else len(page)
+        reason = f"One is {_KINDS[cast(Incident, state[page[0]]).kind]}."
+        yield Finding("workflow_incidents", log, f"Incidents in {log}: {count}.", reason, _ACTION)
+
+
+def warning(counted: Value | None, log: str, now_ns: int) -> str:
+    """Return the text to log for a partition's `IncidentCount`, or an empty string if its last one is not recent."""
     if isinstance(counted, IncidentCount) and _is_recent(counted, now_ns):
-        problem = f"Recent incidents in {log}: {counted.count:,}."
-        action = (
-            "See in `ropewalk workflow incidents` whether one needs a refund or another correction. This warning "
-            "ends an hour after the last. A deploy script can skip it: `status --check --ignore workflow_incidents`."
-        )
-        yield Finding("workflow_incidents", log, problem, f"The last is {_KINDS[counted.kind]}.", action)
+        return f"Recent incidents in {log}: {counted.count:,}. The last is {_KINDS[counted.kind]}. {_ACTION}"
+    return ""
 
 
 def _is_recent(counted: IncidentCount, now_ns: int) -> bool:

@@ -73,6 +73,11 @@ def continued(
     return run, replace(terms, history=history if stored else None), {key: None} if stored else {}
 
 
+def has_had_run(state: Mapping[str, Value], id_: str) -> bool:
+    """Return True if an earlier run with this id has left its history."""
+    return _row_key(id_) in state
+
+
 def left_by(id_: str, run: QueuedRun, journal: Sequence[Entry], *, is_in_app: bool) -> Applied[Value]:
     """Return the change that keeps the history of a run which is deleted. Its `journal` is newest first."""
     terms = terms_of(run, journal[-1], is_in_app=is_in_app)

@@ -57,10 +57,10 @@ INCIDENTS_MAX: Final = 100
 """Maximum number of incidents, such as dropped answers, that are kept for one run id. More are only counted."""
 
 INCIDENTS_KEPT_S: Final = 7 * 86_400
-"""How long an incident is kept: a week, so that it outlasts a long weekend."""
+"""How long releases up to 0.9.0 kept an incident: a week."""
 
 INCIDENTS_REPORTED_S: Final = 3_600
-"""How long `/health` reports incidents after the last one: an hour, which is enough for an alert."""
+"""How long after an incident the log counts the next one together with it: an hour."""
 
 DATA_BYTES_MAX: Final = 65_536
 """Maximum size of an input, result or answer up to release 0.7.0. It applies to the runs that began then."""

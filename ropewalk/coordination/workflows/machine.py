@@ -22,7 +22,7 @@ from typing import Any, Final, cast
 
 import msgspec
 
-from ropewalk.coordination.jobs.messages import Issued, JobEnded
+from ropewalk.coordination.jobs.messages import A_COMMAND, Issued, JobEnded
 from ropewalk.coordination.workflows import (
     backlog,
     continuation,
@@ -50,6 +50,7 @@ from ropewalk.coordination.workflows.messages import (
     ChildEnded,
     Command,
     ConfirmTimer,
+    DiscardIncidents,
     ExpireUnclaimed,
     Forget,
     ForgetHistory,
@@ -150,6 +151,13 @@ def apply(state: Mapping[str, Value], entry: keyed.Entry[Command | Timer | Messa
     """Apply one command, timer or message to a partition's workflow runs."""
     if entry.version < VERSION:
         entry = msgspec.structs.replace(entry, command=rules.as_of(entry.command, entry.version))
+    applied = _apply(state, entry)
+    if INCIDENT_COUNT in applied.writes and entry.version >= rules.INCIDENTS_ARE_DISCARDED:
+        return incidents.without_expiry(applied)
+    return applied
+
+
+def _apply(state: Mapping[str, Value], entry: keyed.Entry[Command | Timer | Message]) -> Applied[Value]:
     if entry.version < rules.FUNCTIONS_RUN_AS_JOBS:
         return _changed(state, entry, None)
     command, now_ns = entry.command, entry.time_ns
@@ -188,14 +196,16 @@ def apply(state: Mapping[str, Value], entry: keyed.Entry[Command | Timer | Messa
             if isinstance(applied.reply, Refused) and applied.reply.reason not in _LATE:
                 raise Rejected(applied.reply.detail)
             if entry.version >= rules.INCIDENTS_ARE_KEPT:
-                applied = incidents.with_refused_answer(state, applied, command.addressed_to(id_), now_ns)
+                applied = _with_unused_signal(state, applied, command.addressed_to(id_), entry)
             return unclaimed.keep_for_successor(state, id_, command, applied, now_ns)
         case Answer() if not entry.sender:
             return _answer_in_time(state, entry, command, TIME_MAX_NS)
         case Answer() if entry.version >= rules.INCIDENTS_ARE_KEPT and not entry.tag and run_in(state, command.id):
             return incidents.with_refused_answer(state, _apply_to_run(state, entry, command), command, now_ns)
         case ForgetIncident(key):
-            return Applied(None, {key: None})
+            return Applied(None, {} if entry.version >= rules.INCIDENTS_ARE_DISCARDED else {key: None})
+        case DiscardIncidents() if entry.version >= rules.INCIDENTS_ARE_DISCARDED:
+            return incidents.discard(state, command)
         case ForgetHistory():
             return key_history.expire(state, command)
         case Operate(issued=Issued()):
@@ -215,6 +225,22 @@ def apply(state: Mapping[str, Value], entry: keyed.Entry[Command | Timer | Messa
         case SettleStart():
             return repeated_starts.settle(state, command)
     return _apply_to_run(state, entry, command)
+
+
+def _with_unused_signal(
+    state: Mapping[str, Value],
+    applied: Applied[Value],
+    command: object,
+    entry: keyed.Entry[Command | Timer | Message],
+) -> Applied[Value]:
+    """Return the change of an app's message, with an incident if it is a signal that its run has not taken."""
+    if entry.version < rules.EQUAL_SIGNALS_ARE_INCIDENTS or not isinstance(command, Answer) or applied.writes:
+        return incidents.with_refused_answer(state, applied, command, entry.time_ns)
+    # A command's signal arrives once, so an equal one is another command's.
+    why = f"{command.name!r} was already answered with this value. Only the first answer counts."
+    if isinstance(applied.reply, Refused):
+        why = applied.reply.detail
+    return incidents.with_answer(state, applied, command, why, entry.time_ns, may_repeat=False)
 
 
 def _fail_unclaimed(
@@ -296,14 +322,15 @@ def _start_and_claim(
     if issued is None and not (entry.sender or isinstance(start, StartChild) or _SCHEDULED_ID.fullmatch(start.id)):
         # Its caller learns the id only now, so nothing has overtaken it.
         issued = Issued(time_ns=TIME_MAX_NS)
-    commands, outdated, writes = unclaimed.claim(state, start.id, issued)
+    is_reused = entry.version >= rules.REUSED_KEYS_CLAIM_NO_SIGNALS and key_history.has_had_run(state, start.id)
+    commands, outdated, writes = unclaimed.claim(state, start.id, issued, is_reused=is_reused)
     writes |= applied.writes
     effects = [*applied.effects, *(At(entry.time_ns, each) for each in outdated)]
     for command in commands:
         after = Overlay(writes, state)
         changed = _apply_to_run(after, entry, command)
         if entry.version >= rules.INCIDENTS_ARE_KEPT:
-            changed = incidents.with_refused_answer(after, changed, command, entry.time_ns)
+            changed = _with_unused_signal(after, changed, command, entry)
         writes |= changed.writes
         effects += changed.effects
     return Applied(applied.reply, writes, effects)
@@ -397,7 +424,8 @@ def _for_successor(
                 return None
             return msgspec.structs.replace(run, successor=(*run.successor, encode_value(command)))
         case Operate(what=What.CANCELLED) if run.successor and not command.if_state:
-            return msgspec.structs.replace(run, successor=())
+            if command.who == A_COMMAND or entry.version < rules.ONLY_COMMANDS_DROP_SUCCESSORS:
+                return msgspec.structs.replace(run, successor=())
     return None
 
 
@@ -425,7 +453,7 @@ def _dispatched(
             marked = {**changed.writes, id_: msgspec.structs.replace(new, is_successor=True)}
             changed = Applied(changed.reply, marked, changed.effects)
         if entry.version >= rules.INCIDENTS_ARE_KEPT:
-            changed = incidents.with_refused_answer(after, changed, command, entry.time_ns)
+            changed = _with_unused_signal(after, changed, command, entry)
         if entry.version >= rules.VALUES_MAY_BE_LARGE:
             changed = large_values.counted(changed, id_)
         changed = dispatch.dispatched(after, id_, changed, settings, entry.time_ns)
@@ -552,6 +580,10 @@ class WorkflowMachine(keyed.KeyedMachine[Value, Command | Timer | Message, Query
         """The partition's `IncidentCount`, if it has ever had an incident."""
         return self._state.get(INCIDENT_COUNT)
 
+    def incident_keys(self, after: str) -> list[str]:
+        """Return a page of the keys of this partition's incidents."""
+        return incidents.keys(self._state, after)
+
     @property
     def has_dropped_runs(self) -> bool:
         """True if a run is stuck because its workflow is dropped."""
@@ -559,8 +591,9 @@ class WorkflowMachine(keyed.KeyedMachine[Value, Command | Timer | Message, Query
 
     def findings(self, now_ns: int) -> Iterator[Finding]:
         """Yield findings for incidents, and stuck, paused and overdue runs. They omit private ids and errors."""
+        del now_ns
         log = self._place.log_name
-        yield from incidents.findings(self.incident_count, log, now_ns)
+        yield from incidents.findings(self._state, log)
         yield from retrying.findings(self._state, log)
         yield from dropped_runs.findings(self._state, log)
         yield from backlog.findings(self._state, log)

@@ -11,7 +11,7 @@ import msgspec
 
 from ropewalk.coordination.jobs.limits import QUEUE_NAME_CHARS_MAX
 from ropewalk.coordination.jobs.messages import Enqueue, Issued, JobEnded
-from ropewalk.coordination.workflows.limits import WAIT_MAX_S
+from ropewalk.coordination.workflows.limits import RUN_ID_CHARS_MAX, WAIT_MAX_S
 from ropewalk.coordination.workflows.state import (
     TIME_MAX_NS,
     Arrival,
@@ -22,6 +22,7 @@ from ropewalk.coordination.workflows.state import (
     What,
     newest_cursor,
 )
+from ropewalk.core.codec import checksum
 from ropewalk.core.refusals import Refused as Refused
 
 ENTRY: Final = "workflow_entry"
@@ -37,6 +38,13 @@ JOB_PREFIX: Final = "workflow/"
 def queue_name(workflow: str) -> str:
     """Return the name of the queue with a workflow's activations."""
     return f"{JOB_PREFIX}{workflow}"[:QUEUE_NAME_CHARS_MAX]
+
+
+def stored_id(id_: str) -> str:
+    """Return the id of an app's run for `NAME:KEY`. One that is too long, or has a slash, is replaced by a hash."""
+    if len(id_) <= RUN_ID_CHARS_MAX and "/" not in id_:
+        return id_
+    return f"{id_.partition(':')[0].partition('~')[0]}:{checksum(id_.encode()).hex()}"
 
 
 def job_id(id_: str, began_ns: int, role: str) -> str:
@@ -122,6 +130,13 @@ class Operate(msgspec.Struct, frozen=True, tag="workflow_operate", gc=False):
     issued: Issued | msgspec.UnsetType = msgspec.UNSET
     accepts: bool | msgspec.UnsetType = msgspec.UNSET
     if_state: State | msgspec.UnsetType = msgspec.UNSET
+
+
+class DiscardIncidents(msgspec.Struct, frozen=True, tag="workflow_discard_incidents", gc=False):
+    """Delete the incidents of a run's id that have these `cursors`, or all. The reply is their number."""
+
+    id: str
+    cursors: list[str] | None = None
 
 
 class HoldTimeouts(msgspec.Struct, frozen=True, tag="workflow_hold_timeouts", gc=False):
@@ -314,7 +329,7 @@ class Forget(msgspec.Struct, frozen=True, tag="workflow_forget", gc=False):
 
 
 class ForgetIncident(msgspec.Struct, frozen=True, tag="workflow_forget_incident", gc=False):
-    """Timer that deletes the incident whose state key is `id`."""
+    """Timer that deletes the incident whose state key is `id`. Only versions up to 13 set or follow it."""
 
     id: str
 
@@ -534,7 +549,8 @@ Reason = Literal[
 
 Command = (
     Start | StartWithOptions | Answer | Operate | Lead | Note | Adopt | HoldTimeouts | ConfirmTimer | SettleStart
-)
+    | DiscardIncidents
+)  # fmt: skip
 Timer = TimeOver | Forget | Wake | ExpireUnclaimed | ReportOvertaken | ForgetIncident | ForgetHistory
 Message = JobEnded | StartChild | ChildEnded
 Query = (

@@ -36,6 +36,7 @@ from ropewalk.coordination.workflows.state import (
     RETRYING,
     UNREAD,
     Arrival,
+    AttemptDetails,
     Entry,
     Listing,
     Partition,
@@ -184,6 +185,9 @@ def _view(state: Mapping[str, Value], id_: str, run: Run, carried: Sequence[str]
         size += len(entry.value)
         if len(shown) < JOURNAL_PAGE_MAX and size <= JOURNAL_PAGE_BYTES:
             value = None if entry.what is What.STARTED else plain(entry.value)
+            if entry.what in (What.ATTEMPT_FAILED, What.UNDO_FAILED) and AttemptDetails.of(entry).receipts:
+                # Nothing could mask the private fields in them.
+                value = None
             why = "" if entry.what in (What.CHILD_STARTED, What.ENQUEUED) else entry.why
             shown.append(Happened(entry.time_ns, entry.step, entry.what, value, why, entry.who))
         elif len(waits) >= waits_count:

@@ -42,15 +42,16 @@ from ropewalk.coordination.workflows.state import (
     HAS_UNDO,
     INTERRUPTED,
     JSON,
+    LATER_ATTEMPT,
     PAUSE_ENDED,
     TRIES_USED,
     WITH_UNDO,
     Arrival,
+    AttemptDetails,
     Entry,
     RunTerms,
     What,
     as_json,
-    pause_ms_in,
     terms_in,
 )
 from ropewalk.core.codec import checksum, decode_value, encode_value
@@ -261,6 +262,8 @@ class Replay:
         self.mistake: Rejected | None = None
         """The error behind the `refusal`, if it is one of those."""
         self.failures: dict[tuple[str, bool], Failures] = {}
+        self.receipts: dict[tuple[str, bool], bytes] = {}
+        """The receipts of those attempts. Unlike `failures`, they outlast an operator's retry."""
         self.undoing: set[str] = set()
         self.serial = 0
         self.has_undo_keys = True
@@ -335,6 +338,7 @@ class Replay:
             case What.DONE | What.REFUSED | What.GAVE_UP | What.SLEPT:
                 if ask := self._found(entry):
                     ask.ended = entry.what
+                    ask.is_doubtful |= entry.who == LATER_ATTEMPT
                     # A step without `undo` has no entry for its beginning. Newer code may have an `undo` for it.
                     ask.begun = ask.begun or entry.number
                     if entry.what is What.DONE:
@@ -382,8 +386,10 @@ class Replay:
                 if entry.what is What.ATTEMPT_FAILED:
                     self._match_attempt(entry)
                 if entry.value != INTERRUPTED:
-                    attempts = self.failures.get(key, Failures()).attempts + 1
-                    self.failures[key] = Failures(attempts, entry.why, entry.time_ns, pause_ms=pause_ms_in(entry))
+                    attempts, details = self.failures.get(key, Failures()).attempts + 1, AttemptDetails.of(entry)
+                    if details.receipts:
+                        self.receipts[key] = details.receipts
+                    self.failures[key] = Failures(attempts, entry.why, entry.time_ns, pause_ms=details.pause_ms)
                 self.undoing.discard(entry.step)
                 self.serial += 1
             case What.UNDO_ENQUEUED:
@@ -569,7 +575,7 @@ class Replay:
         """Yield the steps that are to be undone, newest first."""
         begun = [ask for ask in self.asked.values() if ask.begun and isinstance(ask.what, Do)]
         for ask in sorted(begun, key=lambda ask: ask.begun, reverse=True):
-            if ask.ended is not What.REFUSED and not ask.is_undone:
+            if (ask.ended is not What.REFUSED or ask.is_doubtful) and not ask.is_undone:
                 yield ask
 
     def result_of(self, what: Do | Wait, done: Entry | None) -> object:

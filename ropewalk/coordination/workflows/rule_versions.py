@@ -26,7 +26,7 @@ from ropewalk.coordination.workflows.messages import (
 )
 from ropewalk.coordination.workflows.state import What
 
-VERSION: Final = 13
+VERSION: Final = 14
 """The newest version of the rules."""
 
 FUNCTIONS_RUN_AS_JOBS: Final = 2
@@ -92,9 +92,32 @@ REPEATED_STARTS_ARE_COMPARED: Final = 12
 EARLIER_WORKERS_GET_NO_BACKLOG: Final = 13
 """From this version, a continuation begins a `backlog` only if its worker could run the next run with one."""
 
+INCIDENTS_ARE_DISCARDED: Final = 14
+"""From this version, an incident stays until an operator discards it."""
+
+EQUAL_SIGNALS_ARE_INCIDENTS: Final = 14
+"""From this version, a command's signal that equals an earlier one is an incident, and no repeat."""
+
+REUSED_KEYS_CLAIM_NO_SIGNALS: Final = 14
+"""From this version, a later run of a key gets only the signals that were sent after its start."""
+
+ONLY_COMMANDS_DROP_SUCCESSORS: Final = 14
+"""From this version, an operator's second cancellation of a run spares the run that is to replace it."""
+
+LATE_REFUSALS_ARE_MARKED: Final = 14
+"""From this version, a refusal after an attempt of unknown outcome has the `who` `state.LATER_ATTEMPT`."""
+
+JOBS_KEEP_RECEIPTS: Final = 14
+"""From this version, the receipts of a step's failed job pass to the job that retries it."""
+
 
 def as_of(command: Command | Timer | Message, version: int) -> Command | Timer | Message:
     """Return a command with the fields of versions 8 and later as a leader of `version` has treated them."""
+    if version < JOBS_KEEP_RECEIPTS:
+        if isinstance(command, Note) and command.job:
+            command = msgspec.structs.replace(command, job=command.job.as_of_version_8())
+        elif isinstance(command, JobEnded):
+            command = msgspec.structs.replace(command, receipts=msgspec.UNSET)
     if version < EARLIER_WORKERS_GET_NO_BACKLOG and isinstance(command, Note) and command.what is What.CONTINUED:
         command = msgspec.structs.replace(command, reads_backlog=version >= UNREAD_SIGNALS_HAVE_A_BACKLOG)
     if version < VALUES_MAY_BE_LARGE:

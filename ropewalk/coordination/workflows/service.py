@@ -211,7 +211,11 @@ def journal_service(
 
 async def _inventory(machine: WorkflowMachine) -> list[RetainedData]:
     runs = await expiring_values("finished workflow runs", timer=Forget, value=Value)(machine)
-    return [*runs, *await expiring_values("workflow incidents", timer=ForgetIncident, value=Value)(machine)]
+    count, after = 0, ""
+    while keys := machine.incident_keys(after):
+        count, after = count + len(keys), keys[-1]
+        await asyncio.sleep(0)
+    return [*runs, RetainedData("workflow incidents", count, removed_by="ropewalk workflow discard-incidents")]
 
 
 def workflow_kinds(
@@ -283,9 +287,9 @@ async def _log_incidents(partition: PartitionHandle, name: str, now_ns: Callable
 
 
 def warn_of_incidents(counted: Value | None, name: str, now_ns: int) -> None:
-    """Log the finding for a partition's `IncidentCount`."""
-    for finding in incidents.findings(counted, name, now_ns):
-        LOG.warning("%s", finding.text)
+    """Log a warning for a partition's `IncidentCount`."""
+    if text := incidents.warning(counted, name, now_ns):
+        LOG.warning("%s", text)
 
 
 async def _confirm_timers(partition: PartitionHandle, barrier: Callable[[], Awaitable[None]]) -> None:

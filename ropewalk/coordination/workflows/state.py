@@ -388,6 +388,9 @@ HAS_UNDO: Final = JSON + b'{"has_undo":true}'
 WITH_UNDO: Final = "has_undo"
 """The `why` of a CHILD_STARTED entry, or a deduplicated job's ENQUEUED entry, whose step has an undo."""
 
+LATER_ATTEMPT: Final = "a later attempt"
+"""The `who` of a REFUSED entry whose step is undone all the same, since an earlier attempt may have taken effect."""
+
 BEGUN_DIRECTLY: Final = "direct"
 """The `why` of a BEGUN entry for the direct attempt of a job's step: see `flow.DirectForm`."""
 
@@ -412,7 +415,6 @@ DROPPED: Final = "dropped"
 INTERRUPTED: Final = JSON + b'{"interrupted":true}'
 """The value of an ATTEMPT_FAILED entry from a stopping worker. It uses no try."""
 
-_NAMED_PAUSE: Final = JSON + b'{"pause_ms":'
 _SEPARATOR: Final = "\n"
 _INDEX: Final = "\t"
 HISTORY_KEYS: Final = f"{_INDEX}h/"
@@ -429,14 +431,23 @@ def terms_in(started: Entry) -> RunTerms | None:
     return _TERMS.decode(started.digest) if started.digest else None
 
 
-def named_pause(pause_ms: int) -> bytes:
-    """Return the value of the entry for a failed attempt that has named its pause. Earlier releases ignore it."""
-    return b"%b%d}" % (_NAMED_PAUSE, pause_ms)
+class AttemptDetails(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The value of a failed attempt's entry: the pause that it has named, and its step's `jobs.receipts`."""
 
+    pause_ms: int | None = None
+    receipts: bytes = b""
 
-def pause_ms_in(failure: Entry) -> int | None:
-    """Return the milliseconds in a `named_pause`, or None if a failed attempt's entry has another value."""
-    return int(failure.value[len(_NAMED_PAUSE) : -1]) if failure.value.startswith(_NAMED_PAUSE) else None
+    def encoded(self) -> bytes:
+        """Return the entry's value. Release 0.9.0 reads one that has only a pause, and ignores one with receipts."""
+        if self.receipts:
+            return JSON + msgspec.json.encode({"receipts": self.receipts, "pause_ms": self.pause_ms})
+        return b"" if self.pause_ms is None else JSON + msgspec.json.encode(self)
+
+    @classmethod
+    def of(cls, failure: Entry) -> "AttemptDetails":
+        """Return the details in a failed attempt's entry, which may have another value."""
+        has_details = failure.value.startswith((JSON + b'{"pause_ms":', JSON + b'{"receipts":'))
+        return msgspec.json.decode(as_json(failure.value), type=cls) if has_details else cls()
 
 
 def queued_names(run: Value | None) -> tuple[str, ...]:

@@ -37,8 +37,10 @@ from ropewalk.coordination.workflows.state import (
     BEGUN_DIRECTLY,
     HAS_UNDO,
     JSON,
+    LATER_ATTEMPT,
     SLOTS,
     TRIES_USED,
+    AttemptDetails,
     Entry,
     IncidentKind,
     QueuedRun,
@@ -135,6 +137,8 @@ def apply_note(
         elif begun and begun.why == BEGUN_DIRECTLY and version >= rules.JOBS_AFTER_DIRECT_ATTEMPTS_ARE_CANCELLED:
             job = job_id(id_, dispatch.queued(run).incarnation, f"step/{step}")
             effects = [dispatch.cancellation(id_, What.ENQUEUED, job, settings)]
+    elif what is What.REFUSED and command.is_doubtful and version >= rules.LATE_REFUSALS_ARE_MARKED:
+        other = LATER_ATTEMPT
     elif command.wait_ns:
         over = What.SLEPT if what is What.SLEEPING else What.TIMED_OUT
         due_ns = now_ns + command.wait_ns
@@ -238,16 +242,22 @@ def _step_job_ended(
         what, value = What.UNDONE if what is What.DONE else What.UNDO_FAILED, b""
     elif what is What.GAVE_UP and ended.state is not JobState.CANCELLED and run.sticks and not _is_stopping(run):
         what, value = What.ATTEMPT_FAILED, b""
-    why = "" if ended.state is JobState.DONE else error[:WORDS_CHARS_MAX]
-    end = Entry(0, what, step, now_ns, value, why=why, stamp=ended.stamp if value else msgspec.UNSET)
-    applied = step_ended(state, id_, run.began_ns, end)
-    if entry.version >= rules.FAILED_STEPS_ARE_INCIDENTS and what is What.GAVE_UP and ended.state is JobState.FAILED:
-        return incidents.with_step(state, applied, "failed_step", id_, step, now_ns)
+    if ended.receipts and what in (What.ATTEMPT_FAILED, What.UNDO_FAILED):
+        value = AttemptDetails(receipts=ended.receipts).encoded()
+    is_doubtful = False
     if entry.version >= rules.INCIDENTS_ARE_KEPT and what is What.REFUSED:
         begun = find_entry(state, id_, run, What.ENQUEUED, step)
         has_escaped = entry.version >= rules.ESCAPED_REFUSALS_ARE_INCIDENTS and ended.error.endswith(ESCAPED_REFUSAL)
-        if begun and begun.value == HAS_UNDO and (has_escaped or _had_failed(state, run, step, ended)):
-            return incidents.with_step(state, applied, "refused_step", id_, step, now_ns)
+        if begun and begun.value == HAS_UNDO:
+            is_doubtful = has_escaped or _had_failed(state, run, step, ended)
+    who = LATER_ATTEMPT if is_doubtful and entry.version >= rules.LATE_REFUSALS_ARE_MARKED else ""
+    why = "" if ended.state is JobState.DONE else error[:WORDS_CHARS_MAX]
+    end = Entry(0, what, step, now_ns, value, why=why, who=who, stamp=ended.stamp if value else msgspec.UNSET)
+    applied = step_ended(state, id_, run.began_ns, end)
+    if entry.version >= rules.FAILED_STEPS_ARE_INCIDENTS and what is What.GAVE_UP and ended.state is JobState.FAILED:
+        return incidents.with_step(state, applied, "failed_step", id_, step, now_ns)
+    if is_doubtful:
+        return incidents.with_step(state, applied, "refused_step", id_, step, now_ns)
     return applied
 
 
@@ -276,7 +286,7 @@ def step_ended(state: Mapping[str, Value], id_: str, began_ns: int, end: Entry) 
         changes["needs_version_9"] = True
     return with_entry(
         id_, run, end.what, end.time_ns, step=end.step, value=end.value, digest=begun.digest, why=end.why,
-        stamp=end.stamp or b"", changes=changes,
+        who=end.who, stamp=end.stamp or b"", changes=changes,
     )  # fmt: skip
 
 

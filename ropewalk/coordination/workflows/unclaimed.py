@@ -1,8 +1,8 @@
 """The answers and cancellations of an app's commands that arrive before their run.
 
     message                     is claimed by                    if it is not
-    answer by key               the next start                   a dead letter after `ANSWER_KEPT_S`
-    answer by id                a start that it has overtaken    a dead letter then, or at a later start
+    answer by key               the key's first run              a dead letter after `ANSWER_KEPT_S`
+    any other answer            a start that it has overtaken    a dead letter then, or at a later start
     answer to a cancelled run   a start that it has overtaken    dropped after `ANSWER_KEPT_S`
     cancellation                a start that it has overtaken    dropped after `CANCELLATION_KEPT_S`
 
@@ -70,9 +70,12 @@ def keep_for_successor(
 
 
 def claim(
-    state: Mapping[str, Value], id_: str, start: Issued | None
+    state: Mapping[str, Value], id_: str, start: Issued | None, *, is_reused: bool
 ) -> tuple[list[Answer | Operate], list[Answer], dict[str, Value | None]]:
-    """Return the messages for a new run, the `OUTDATED` answers, and the writes that remove all that waited."""
+    """Return the messages for a new run, the `OUTDATED` answers, and the writes that remove all that waited.
+
+    If its key `is_reused`, an answer from before its start may have been meant for an earlier run.
+    """
     commands, writes = _take(state, _waiting(state, id_))
     claimed, outdated = list[Answer | Operate](), list[Answer]()
     for each in commands:
@@ -80,7 +83,7 @@ def claim(
         if isinstance(each, Operate):
             if overtook:
                 claimed.append(Operate(id_, each.what, each.who))
-        elif overtook or each.keyed_id == id_ or (each.keyed_id and not (start and each.issued)):
+        elif overtook or (each.keyed_id == id_ and not is_reused) or (each.keyed_id and not (start and each.issued)):
             claimed.append(each.addressed_to(id_))
         elif each.keyed_id:
             outdated.append(msgspec.structs.replace(each, keyed_id=OUTDATED))

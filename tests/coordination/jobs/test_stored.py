@@ -49,7 +49,8 @@ def commands(records: int) -> list[list[bytes]]:
             m.AttemptResult(id_, 1, random.choice(list(m.AttemptOutcome)), b"1", "e", is_final=number % 3 == 0)
             for id_ in ids
         ]
-        results[0] = msgspec.structs.replace(results[0], pause_ms=2_500)
+        job = msgspec.structs.replace(job, replaces_cancelled=True)
+        results[0] = msgspec.structs.replace(results[0], pause_ms=2_500, receipts=b"\x80")
         others = [
             m.CancelJobs(ids[:1], "ada", "typo"),
             m.RetryJobs(ids),
@@ -67,6 +68,10 @@ def commands(records: int) -> list[list[bytes]]:
         ]
         poll = m.Poll(random.choice(["w", "w", "v", ""]), ["mail", "sms"], 2, 3_000, (), results, number=number)
         log.append([job, others[number % len(others)], poll, msgspec.structs.replace(job, id=ids[0])])
+    again = m.Enqueue("i", "index", b"{}", settings=m.QueueSettings("index"), replaces_cancelled=True)
+    again, done = again.with_options(reuse="new"), m.AttemptResult("i", 1, m.AttemptOutcome.DONE)
+    log[28] += [again, m.Poll("x", ["index"], 1, 30_000), again]
+    log[32] += [m.Poll("x", ["index"], 1, 30_000, (), [done])]
     return [[encode(each) for each in record] for record in log]
 
 
@@ -102,7 +107,7 @@ def test_the_machine_conforms_with_a_store_that_flushes_to_files(tmp_path: Path)
     assert all(shelf.names() for shelf in shelves)
 
 
-@pytest.mark.parametrize("version", [1, 2, 5, 6, 7, 8])
+@pytest.mark.parametrize("version", [1, 2, 5, 6, 7, 8, 9])
 def test_the_stored_sample_gives_the_same_outcomes_and_state_from_its_snapshot_and_from_its_log(version) -> None:
     parts, log, outcomes, digest = msgspec.msgpack.decode(
         (Path(__file__).parent / f"stored/version-{version}.msgpack").read_bytes()

@@ -10,6 +10,7 @@ from ropewalk.cli.background.workflows import unended
 from ropewalk.cli.main import main
 from ropewalk.cli_toolkit.client import CommandClient
 from ropewalk.coordination.workflows.limits import EARLY_MAX
+from ropewalk.coordination.workflows.messages import stored_id
 from tests import patient_httpx as httpx
 from tests.cli.running import running
 from tests.waiting import until_sync
@@ -73,11 +74,21 @@ def test_unread_answers_are_listed_with_their_values_beyond_one_page(url: str) -
         for name in *map(str, range(40)), "approve":
             client.post("/workflows/unread/answer", json={"name": name, "value": f"${name}"}).raise_for_status()
         until(url, "unread", "completed")
-        assert "Recent incidents" in client.get("/health").raise_for_status().text
+        assert "Incidents in shop-workflows" in client.get("/health").raise_for_status().text
     rows = map(json.loads, say(url, "incidents", "--json").splitlines())
     assert [each["value"] for each in rows if each["id"] != "flooded"] == [f"${number}" for number in range(40)]
     assert "without reading" in say(url, "show", "unread")
     assert "$39" in say(url, "incidents")
+    assert say(url, "discard-incidents", "--all", "--step", "39", "--who", "ada") == "1 discarded\n"
+    assert say(url, "discard-incidents", "unread", "--who", "ada") == "39 discarded\n"
+    assert "without reading" not in say(url, "show", "unread")
+
+
+def test_a_run_whose_key_has_a_slash_is_found_by_its_name_and_key(url: str) -> None:
+    begin(url, id_ := stored_id("order:acme/8"))
+    assert json.loads(say(url, "show", "order:acme/8", "--json"))["summary"]["id"] == id_
+    say(url, "cancel", "order:acme/8", "--who", "ada")
+    until(url, id_, "compensated")
 
 
 def test_a_run_with_many_unread_signals_is_listed(url: str) -> None:

@@ -6,7 +6,7 @@ import msgspec
 
 from ropewalk import Flow
 from ropewalk.coordination.workflows.client import answer, start, wait_workflow, workflow
-from ropewalk.coordination.workflows.state import State, What
+from ropewalk.coordination.workflows.state import LATER_ATTEMPT, State, What
 from ropewalk.errors import Rejected
 from ropewalk.runtime.node import Node
 from tests.coordination.workflows.moments import DAY_S, Outside, day_over, die_at_each_record, passed
@@ -85,8 +85,11 @@ def test_an_order_that_is_refused_leaves_no_charge_without_its_refund_whenever_i
         summary = await wait_workflow(node, "o1", deadline_s=600)
         assert (summary.state, summary.why) == (State.COMPENSATED, "pack/broken: it is broken")
         undone = [each for each in OUTSIDE.calls if each.startswith(("refund", "unpack"))]
+        is_in_doubt = any(each.who == LATER_ATTEMPT for each in (await workflow(node, "o1")).journal)
+        assert is_in_doubt or OUTSIDE.counts["pack o1/pack/broken"] == 1
         assert [*dict.fromkeys(undone)] == [
             "unpack o1/pack/longer than that",
+            *["unpack o1/pack/broken"] * is_in_doubt,
             "unpack o1/pack/a",
             "refund o1/charge",
         ]

@@ -38,6 +38,7 @@ from ropewalk.coordination.jobs.messages import (
     LeasedJob,
     Stamped,
 )
+from ropewalk.coordination.jobs.receipts import changed_receipts
 from ropewalk.coordination.jobs.releases import ACTIVATION_FORM
 from ropewalk.coordination.jobs.schedules import next_due_ns, plan
 from ropewalk.coordination.jobs.worker import definition_of, failure_of, rejection_of, report_of
@@ -230,8 +231,17 @@ class InlineWorker:
     def _run(self, leased: LeasedJob) -> None:
         held, job = (leased.id, leased.attempt), self._code.jobs.get(leased.queue)
         mistakes: list[BaseException] = []
+        receipts = b""
+
+        async def run(job: Job[Any, Any]) -> bytes | Stamped:
+            nonlocal receipts
+            try:
+                return await run_job(job, leased)
+            finally:
+                receipts = changed_receipts()
+
         if job is not None:
-            result = self._attempt(leased, partial(run_job, job, leased), job.timeout_s)
+            result = self._attempt(leased, partial(run, job), job.timeout_s)
         elif leased.queue in map(queue_name, self._code.workflows):
             result = self._attempt(leased, partial(self._activate, leased, mistakes), None)
         elif leased.queue == STARTS:
@@ -250,7 +260,7 @@ class InlineWorker:
             report = failure_of(leased, result, self._code.meters.roots)
         with self._lock:
             self._holding.remove(held)
-            self._poll(report, limit=0)
+            self._poll(msgspec.structs.replace(report, receipts=receipts), limit=0)
             self._lock.notify_all()
             view = self.job(leased.id)
         if mistakes:

@@ -3,7 +3,8 @@
 from contextlib import suppress
 
 from ropewalk.coordination.workflows import machine
-from ropewalk.coordination.workflows.messages import GetRun, Operate
+from ropewalk.coordination.workflows.messages import DiscardIncidents, GetRun, Operate
+from ropewalk.core.codec import encode_message
 from ropewalk.errors import Failed
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.virtual_time import virtual_loop
@@ -30,6 +31,10 @@ def operate(test, id_, what, **options):
     reply = test._worker._write_journal(Operate(id_, what, "ada", **options))
     settle(test)
     return reply
+
+
+def discard_incidents(test, id_):
+    test._worker._journal.write(encode_message(DiscardIncidents(id_)))
 
 
 def virtual_node(app, engine=None):

@@ -11,7 +11,7 @@ from ropewalk.coordination.workflows import client, run_entries
 from ropewalk.coordination.workflows.state import State, What
 from ropewalk.errors import Failed, Rejected
 from ropewalk.testing.virtual_time import run_virtual
-from tests.app.node.effects.journals import operate, settle, view, virtual_node
+from tests.app.node.effects.journals import discard_incidents, operate, settle, view, virtual_node
 from tests.waiting import Wait
 
 both_forms = pytest.mark.parametrize("as_job", [False, True])
@@ -87,6 +87,7 @@ def test_each_retry_gives_the_step_fresh_tries_under_the_same_key(as_job, state,
         assert (view(test, id_).summary.state, s.effects) == (State.COMPLETED, ["charge", "label"])
         assert len(set(s.tries)) == 1
         test.advance(days=8)
+        discard_incidents(test, id_)
         assert not [key for key in test._partitions[test._journal_at].machine._state if id_ in key]
 
 

@@ -15,7 +15,7 @@ from ropewalk.coordination.workflows.limits import CARRIED_REPORTED, EARLY_MAX
 from ropewalk.coordination.workflows.state import What
 from ropewalk.errors import Rejected
 from ropewalk.testing.virtual_time import run_virtual
-from tests.app.node.effects.journals import operate, state_of, view, virtual_node
+from tests.app.node.effects.journals import discard_incidents, operate, state_of, view, virtual_node
 from tests.effects.machines import pause
 
 HOUR_S = 3_600
@@ -70,6 +70,7 @@ def test_carried_signals_leave_room_for_timely_ones_and_raise_a_notice():
         assert ("Runs of review " in notice.problem, "One has 101." in notice.reason) == (True, True)
         operate(test, run.id, What.CANCELLED)
         assert (notices(test), len(view(test, run.id).incidents)) == ([], 32)
+        discard_incidents(test, run.id)
         test.advance(days=8)
         assert [key for key in state_of(test) if run.id in key] == []
 
@@ -154,7 +155,7 @@ def test_an_operator_finds_the_run_of_a_notice():
             await code.review.using(key="other").start(0)
             run = await code.review.using(key="k").start(0)
             for number in range(EARLY_MAX // 2):
-                await run.answer(f"stale-{number}", None)
+                await run.answer(f"stale-{number}", True)
             for order in "id", "newest":
                 rows = await client.workflows(node, unread=True, order=order)
                 assert [(each.id, each.unread_signals) for each in rows] == [(run.id, EARLY_MAX // 2)]

@@ -1,0 +1,70 @@
+"""The replies to the commands that a job or step calls under `this_step().key`, kept as that work's receipts.
+
+A partition forgets a key after a day, but a dead letter or a stuck run can be retried at any time. So a later attempt
+gets such a reply from its receipts, and doesn't send the command again.
+
+Promise:    a command that has answered an attempt takes effect once, however late its job or step is retried.
+Not given:  that after the partition has forgotten the key, if the attempt got no reply, or its process died.
+Checked by: tests/app/node/effects/test_late_retries.py
+"""
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+import msgspec
+
+from ropewalk.app.callables.calls.arguments import Arguments
+from ropewalk.app.callables.calls.contracts import is_migrated_step
+from ropewalk.app.callables.calls.results import ResultCodec
+from ropewalk.app.database.evolution.chain import Unconvertible
+from ropewalk.app.database.messages import KEY_REUSED, RESULT, RESULT_OUTDATED, Call, LeasedCall, value_in
+from ropewalk.coordination.jobs.receipts import Receipts
+from ropewalk.core import json_layouts
+from ropewalk.core.codec import checksum
+
+
+class _Receipt(msgspec.Struct, frozen=True, array_like=True):
+    """A command's result with its stamp. Only the `digest` of its arguments is kept, since they may be secret."""
+
+    command: str
+    digest: bytes
+    result: bytes
+    stamp: bytes
+    token: str
+
+
+class KeptReply(NamedTuple):
+    """The place for the reply to one keyed `call`: the receipt with this `name`. A reply comes with its token."""
+
+    receipts: Receipts
+    name: bytes
+    call: Call
+    arguments: Arguments
+    results: ResultCodec
+
+    def keep(self, reply: bytes, token: str = "") -> tuple[bytes, str]:
+        """Store a reply, and return it. A refusal has had no effect, so its command may run again."""
+        if reply.startswith(RESULT):
+            result = self.results.stamped(value_in(reply))
+            receipt = _Receipt(self.call.name, next(self._digests()), result.value, result.stamp, token)
+            self.receipts.add(self.name, msgspec.msgpack.encode(receipt))
+        return reply, token
+
+    def find(self) -> tuple[bytes, str] | None:
+        """Return the reply that the partition would give if it had the key, or None without a receipt."""
+        if (stored := self.receipts.get(self.name)) is None:
+            return None
+        receipt = msgspec.msgpack.decode(stored, type=_Receipt)
+        is_migrated = isinstance(self.call, LeasedCall) or is_migrated_step(self.call.stamp)
+        if receipt.command != self.call.name or not (is_migrated or receipt.digest in self._digests()):
+            return KEY_REUSED, ""
+        try:
+            return RESULT + self.results.current(receipt.result, receipt.stamp), receipt.token
+        except Unconvertible:
+            return RESULT_OUTDATED, ""
+
+    def _digests(self) -> Iterator[bytes]:
+        """Yield the checksum of the arguments, and then those of the equal forms that earlier code may have sent."""
+        json, layout = self.arguments.repeatable(self.call.arguments), self.arguments.layout
+        yield checksum(json if self.arguments.is_canonical(json) else json_layouts.canonical(json, layout))
+        yield from map(checksum, json_layouts.spellings(json, layout))
