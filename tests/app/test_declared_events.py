@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 from decimal import Decimal
-from typing import Annotated
+from typing import Annotated, TypedDict
 
 import msgspec
 import pytest
@@ -107,3 +107,75 @@ def test_a_kind_is_declared_once_with_a_type_that_has_json():
     app.event("opened", App)
     with pytest.raises(AppUsageError, match="'opened' can't be published"), app.test():
         pass
+
+
+@dataclass
+class Name:
+    name: str
+
+
+@dataclass
+class Account(Name):
+    password: str
+
+
+@dataclass
+class Checked:
+    owners: list[Name]
+
+    def __post_init__(self):
+        assert self.owners
+
+
+class NameModel(BaseModel):
+    name: str = Field(min_length=1)
+
+
+class AccountModel(NameModel):
+    password: str
+
+
+class NameDict(TypedDict):
+    name: str
+
+
+ADA, PUBLIC = Account("ada", "secret"), {"name": "ada"}
+
+
+@pytest.mark.parametrize(
+    ("declared", "data", "expected"),
+    [
+        (Name, ADA, PUBLIC),
+        (dict[str, list[Name]], {"a": [ADA]}, {"a": [PUBLIC]}),
+        (Checked, Checked([ADA]), {"owners": [PUBLIC]}),
+        (Name | Line, ADA, PUBLIC),
+        (NameModel, AccountModel(name="ada", password="secret"), PUBLIC),
+        (NameModel | Paid, AccountModel(name="ada", password="secret"), PUBLIC),
+        (NameDict, {"name": "ada", "password": "secret"}, PUBLIC),
+    ],
+)
+def test_an_event_has_only_its_declared_fields(declared, data, expected):
+    app = App("shop")
+    joined = app.event("joined", declared)
+
+    @app.command
+    def join() -> None:
+        joined.publish("ada", data)
+
+    with app.test() as test:
+        join.call_sync()
+        assert [each.data for each in test.events] == [expected]
+
+
+@pytest.mark.parametrize("is_declared", [True, False])
+def test_a_number_that_is_not_finite_is_not_published_as_null(is_declared):
+    app = App("cards")
+    if is_declared:
+        app.event("changed", dict[str, float | None])
+
+    @app.command
+    def change() -> None:
+        app.publish("changed", "ada", {"limit": float("inf")})
+
+    with app.test(), pytest.raises(AppUsageError, match="must be finite"):
+        change.call_sync()

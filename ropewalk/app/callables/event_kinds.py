@@ -3,7 +3,7 @@
     placed = app.event("placed", Placed)
     placed.publish(order.id, Placed(euros=10))
 
-Promise:    an app that declares any kind publishes only declared kinds, with data of their types.
+Promise:    an app that declares any kind publishes only declared kinds, with the fields of their types.
 Checked by: tests/app/test_declared_events.py
 """
 
@@ -13,13 +13,16 @@ from typing import Any, Generic, Protocol, TypeVar, overload
 
 import msgspec
 
+from ropewalk.app.callables.calls.results import declared_members
 from ropewalk.app.database.evolution.stamps import AppCode, undeclared
-from ropewalk.app.database.rows.codecs import INVALID, Codec, reason_of, to_json
+from ropewalk.app.database.rows.codecs import INVALID, Codec, reason_of, to_finite_json, to_json
 from ropewalk.app.database.rows.encodings import encoded_field_in
 from ropewalk.app.database.rows.forms import SCALARS
+from ropewalk.app.database.rows.layouts import layout_of, rewritten
 from ropewalk.app.database.transactions.transaction import current
 from ropewalk.app.errors import AppUsageError, user_line
 from ropewalk.core.codec import encode_value
+from ropewalk.core.json_layouts import Layout
 from ropewalk.core.machine import Event
 
 Data = TypeVar("Data")
@@ -63,15 +66,21 @@ class EventKind(Generic[Data]):
             raise AppUsageError(mistake, where=self._line) from error
         return codec
 
-    def check(self, data: object, json: bytes) -> None:
-        """Raise AppUsageError unless an event's data, which has this JSON, is of the declared type."""
+    def encode(self, data: object) -> tuple[object, bytes]:
+        """Return an event's data, and its JSON with only the declared fields. Raises AppUsageError if it is unfit."""
         codec, reason = self.codec, ""
         try:
-            # This checks the bounds. A type with validators has run them already, and they need not be repeatable.
             if codec.is_plain:
-                codec.load(json)
-            if codec.fits(data):
-                return
+                # This checks the bounds. Validators have run already, and need not be repeatable.
+                loaded = codec.load(json := to_finite_json(data))
+                if codec.fits(data):
+                    # A subclass or a dict may have more fields than the declared type.
+                    is_whole = not codec.classes or (narrowed := to_json(loaded)) == json
+                    return (data, json) if is_whole else (loaded, narrowed)
+            elif codec.fits(data):
+                if codec.is_pydantic:
+                    return data, to_finite_json(data, codec.dump)
+                return data, rewritten(to_finite_json(data), self._layout, declared_members)
         except INVALID as error:
             reason = f" {reason_of(error).rstrip('.')}."
         declared = self._type.__name__ if isinstance(self._type, type) else self._type
@@ -79,6 +88,10 @@ class EventKind(Generic[Data]):
             f"The event {self.kind!r} is declared with data of type {declared} ({self._line}), "
             f"and this {type(data).__name__} doesn't fit.{reason}"
         )
+
+    @cached_property
+    def _layout(self) -> Layout:
+        return layout_of(self._type)
 
 
 def publish(code: Publisher, kind: str, subject: str, data: object) -> None:
@@ -89,7 +102,15 @@ def publish(code: Publisher, kind: str, subject: str, data: object) -> None:
         if not (isinstance(kind, str) and isinstance(subject, str) and kind.encode()):
             raise TypeError("its kind and its subject must be text")
         kind, subject = str.__str__(kind), subject.encode().decode()
-        json = to_json(data)
+        if not (declared := code.event_kinds):
+            json = to_finite_json(data)
+        elif kind in declared:
+            data, json = declared[kind].encode(data)
+        else:
+            raise AppUsageError(
+                f"{code.name} has not declared the event {kind!r}. "
+                f"Use one of {', '.join(map(repr, declared))}, or add app.event({kind!r}, …)."
+            )
         encoded = encode_value(msgspec.json.decode(json))
         stamp = b"" if type(data) in SCALARS else undeclared(code).stamp_of(data)
     except INVALID as error:
@@ -99,12 +120,5 @@ def publish(code: Publisher, kind: str, subject: str, data: object) -> None:
             f"An event is stored and sent in plain text, so it can't have the `Encoded` field {field}. Publish the "
             "row's key, or a dict with the fields that subscribers may read."
         )
-    if declared := code.event_kinds:
-        if kind not in declared:
-            raise AppUsageError(
-                f"{code.name} has not declared the event {kind!r}. "
-                f"Use one of {', '.join(map(repr, declared))}, or add app.event({kind!r}, …)."
-            )
-        declared[kind].check(data, json)
     transaction.inherited_bytes += len(stamp)
     transaction.events.append(Event(kind, subject, encoded, stamp))

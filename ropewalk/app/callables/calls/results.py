@@ -75,7 +75,7 @@ class ResultCodec:
             result = codec.load(codec.dump_plain(result))
         json = codec.dump_public(result)
         if any(node.is_closed for node in self._layout) and not codec.is_pydantic:
-            json = rewritten(json, self._layout, _declared_members)
+            json = rewritten(json, self._layout, declared_members)
         with suppress(*INVALID):
             if codec.has_unions and not same(self.decode(json), result):
                 _copy_tags(decode_exactly(codec.exact.dump(result)), data := decode_exactly(json))
@@ -272,7 +272,8 @@ def _set_fields(value: Any) -> list[set[str] | None]:
     return [getattr(each, "model_fields_set", None) for each in all_rows(value)]
 
 
-def _declared_members(data: Any, node: LayoutNode) -> Any:
+def declared_members(data: Any, node: LayoutNode) -> Any:
+    """Return a JSON object without the members that its class doesn't declare."""
     if type(data) is dict and node.is_closed:
         return {name: each for name, each in data.items() if name in node.fields}
     return data

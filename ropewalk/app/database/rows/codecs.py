@@ -359,6 +359,11 @@ def to_json(value: object) -> bytes:
     return _ENCODER.encode(value)
 
 
+def to_finite_json(value: object, dump: Callable[[Any], bytes] = to_json) -> bytes:
+    """Encode a value, or raise NotFinite for a number that would become null."""
+    return _dump_finite(dump, value)
+
+
 def _dump_finite(dump: Callable[[Any], bytes], value: Any) -> bytes:
     """Encode a value, unless a float in it would become None: both libraries write NaN and infinity as null."""
     encoded = dump(value)
