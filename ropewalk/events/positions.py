@@ -34,6 +34,8 @@ _FOREIGN: Final = "foreign"
 """With a stored name, and the name of the other feed in which that position began."""
 _HANDLED: Final = "handled"
 """With the stored name of a position in another feed, of which an event has had a handler."""
+_AFTER: Final = "after"
+"""With a log's stored name, and a number that `after` has given for it. The mark with the highest number counts."""
 
 
 class Positions:
@@ -79,6 +81,18 @@ class Positions:
     def marks_to_handle(self, stored: str) -> Marks:
         """Return the marks that a subscription needs before it delivers an event to a handler."""
         return {(_HANDLED, stored): 1} if self.is_unused(stored) else {}
+
+    def start_in(self, log: str, after: int | None) -> int | None:
+        """Return the number in `after` that has begun a log's position. Only a new number begins another position."""
+        starts = {int(key[2]): number for key, number in self.marks.items() if key[:2] == (_AFTER, log)}
+        if after is not None and after not in starts:
+            return after
+        return max(starts, key=starts.__getitem__, default=None)
+
+    def marks_to_start(self, after: Mapping[str, int]) -> Marks:
+        """Return the marks that keep the positions which `after` begins, even when the option is removed."""
+        serial = 1 + max((number for key, number in self.marks.items() if key[0] == _AFTER), default=0)
+        return {key: serial for log, number in after.items() if (key := (_AFTER, log, str(number))) not in self.marks}
 
     def is_unused(self, stored: str) -> bool:
         """Return True if a position is in a feed of another name, and has not led to any handler's call."""

@@ -50,6 +50,7 @@ from ropewalk.core.keyed_state.state import keys_after
 
 _EMPTY: Final = BacklogSize()
 _RUNS_SAMPLED: Final = 16
+_QUEUES_SAMPLED: Final = 256
 
 
 def size_of(run: Run) -> BacklogSize:
@@ -165,6 +166,16 @@ def findings(state: Mapping[str, Value], log: str) -> Iterator[Finding]:
             "@app.workflow(drop_unread=True).",
             is_notice=True,
         )
+
+
+def long_queues(state: Mapping[str, Value]) -> dict[str, int]:
+    """Return the number of queued signals of the first runs that have half of the limit or more, by id."""
+    prefix = index_prefix(UNREAD, is_by_time=False)
+    keys = keys_after(state, prefix, limit=_QUEUES_SAMPLED)
+    ids = [key.removeprefix(prefix) for key in keys if key.startswith(prefix)]
+    runs = {id_: cast(QueuedRun, state[id_]) for id_ in ids}
+    lengths = {id_: run.unread + size_of(run).queued for id_, run in runs.items()}
+    return {id_: length for id_, length in lengths.items() if 2 * length >= SIGNALS_MAX}
 
 
 def _has_many_unread(run: QueuedRun) -> bool:

@@ -585,6 +585,11 @@ class WorkflowMachine(keyed.KeyedMachine[Value, Command | Timer | Message, Query
         return incidents.keys(self._state, after)
 
     @property
+    def long_queues(self) -> dict[str, int]:
+        """The number of unread signals of each run whose queue is at least half full."""
+        return backlog.long_queues(self._state)
+
+    @property
     def has_dropped_runs(self) -> bool:
         """True if a run is stuck because its workflow is dropped."""
         return bool(dropped_runs.sample(self._state))

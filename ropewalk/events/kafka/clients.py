@@ -1,6 +1,6 @@
 """The thread in which a topic's clients block, and the translation of their errors.
 
-Promise:    no call of librdkafka runs on the event loop, and each text from it is redacted.
+Promise:    no blocking call of librdkafka runs on the event loop, and each text from it is redacted.
 Checked by: tests/events/kafka/test_topic.py, test_source.py
 """
 
@@ -25,6 +25,8 @@ CLIENT_LOG: Final = logging.getLogger("ropewalk.kafka")
 POLL_S: Final = 0.2
 """The longest wait for messages or acknowledgements in one call, after which the thread can stop."""
 
+NO_CREATION: Final = {"allow.auto.create.topics": False}
+
 _CLOSE_S: Final = 2.0
 """How long a node waits for its clients to close. Without a broker they take longer, and finish on their own."""
 
@@ -34,6 +36,8 @@ _TIMING: Final = re.compile(r" \(after \d+ms in state [^()]*(\(s\)[^()]*)?\)")
 _NEEDS_OPERATOR: Final = frozenset(
     {
         KafkaError._AUTHENTICATION,
+        KafkaError._BAD_COMPRESSION,
+        KafkaError._BAD_MSG,
         KafkaError._INVALID_ARG,
         KafkaError._SSL,
         KafkaError.CLUSTER_AUTHORIZATION_FAILED,
@@ -43,6 +47,11 @@ _NEEDS_OPERATOR: Final = frozenset(
 )
 """The errors that no retry mends."""
 
+_ADVICE: Final = {
+    KafkaError._BAD_COMPRESSION: " If the batch expands to over 100 MB, raise the setting receive.message.max.bytes.",
+    KafkaError._BAD_MSG: " Make an intact replica the leader, or skip the batch with `after`.",
+}
+
 
 class ClientThread:
     """A thread for the clients of one topic."""
@@ -51,6 +60,8 @@ class ClientThread:
         self.topic = topic
         self.connection_error: KafkaError | None = None
         """The last error of a connection, which explains a timeout."""
+        self.has_lost_cluster = False
+        """True once all brokers have been unreachable."""
         self._thread = WorkThread(topic.label)
 
     def settings(self, defaults: Mapping[str, object], fixed: Mapping[str, object]) -> dict[str, Any]:
@@ -77,7 +88,7 @@ class ClientThread:
             error = self.connection_error or error
         kind = Rejected if error.code() in _NEEDS_OPERATOR else NotAccepted
         text = self.topic.redact(_TIMING.sub("", error.str()))
-        return kind(f"Kafka at {self.topic.servers}: {text.rstrip('.')}.")
+        return kind(f"Kafka at {self.topic.servers}: {text.rstrip('.')}.{_ADVICE.get(error.code(), '')}")
 
     def log(self, _level: int, template: str, *values: object) -> None:
         """Take a line of librdkafka's log, as a logger does. It repeats each error many times a second."""
@@ -102,5 +113,7 @@ class ClientThread:
             return Rejected(f"The Kafka client raises {type(error).__name__}: {self.topic.redact(str(error))}")
 
     def _note_error(self, error: KafkaError) -> None:
-        if error.code() != KafkaError._ALL_BROKERS_DOWN:
+        if error.code() == KafkaError._ALL_BROKERS_DOWN:
+            self.has_lost_cluster = True
+        else:
             self.connection_error = error

@@ -1,38 +1,41 @@
-"""A consumer of one topic's partitions, with an asynchronous interface. It joins no group.
+"""A consumer of one topic's partitions, with an asynchronous interface. It joins no group, and commits nothing.
 
-Checked by: tests/events/kafka/test_source.py
+Promise:    no method waits for a particular broker.
+Checked by: tests/events/kafka/test_source.py, test_brokers.py
 """
 
-import logging
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Collection, Mapping
 from contextlib import asynccontextmanager
+from operator import methodcaller
 from typing import Final, NamedTuple
 
-from confluent_kafka import Consumer, KafkaError, KafkaException, Message, TopicCollection, TopicPartition
-from confluent_kafka.admin import AdminClient
+from confluent_kafka import Consumer, KafkaError, KafkaException, Message, TopicPartition
 
-from ropewalk.core.limits import EVENTS_READ_MAX
 from ropewalk.errors import NotAccepted, RopewalkError
-from ropewalk.events.kafka.clients import POLL_S, ClientThread
+from ropewalk.events.kafka.clients import NO_CREATION, POLL_S, ClientThread
 from ropewalk.events.kafka.topic import CONSUMER_SETTINGS, KafkaMessage, KafkaTopic
 
-LOG = logging.getLogger("ropewalk")
-
-_REQUEST_S: Final = 5.0
-
 _DEFAULTS: Final = {
+    # A broker sends stored bytes without checking them.
+    "check.crcs": True,
     # When its queue is full, librdkafka would pause for a second, in which the handlers can run out of messages.
     "fetch.queue.backoff.ms": 50,
+    "queued.max.messages.kbytes": 16_384,
+    # An added partition can't be fetched until the consumer's own metadata has it.
+    "topic.metadata.refresh.interval.ms": 3_000,
+    "metadata.max.age.ms": 900_000,
 }
-_NO_CREATION: Final = {"allow.auto.create.topics": False}
+
+_FETCH_BYTES: Final = 1_048_576
+"""The size of a fetch, which librdkafka decompresses at once, whatever its queue's limit."""
+
 _NO_HEADERS: Final[Mapping[str, bytes]] = {}
 
+_read_headers: Final = methodcaller("headers")
+"""For a name that is not UTF-8, the library returns a list with a null pointer, and leaves an exception pending.
 
-class TopicState(NamedTuple):
-    """Whether each partition has a leader, and 62 bits of the topic's id. That is 0 if the cluster tells none."""
-
-    has_leader: Mapping[int, bool]
-    id: int
+A call from C always turns that into SystemError. One that the interpreter has specialized doesn't, and can crash.
+"""
 
 
 class PartitionEnd(NamedTuple):
@@ -54,7 +57,7 @@ Fetched = KafkaMessage | PartitionEnd | PartitionError
 
 @asynccontextmanager
 async def open_consumer(topic: KafkaTopic, *, group: str) -> AsyncIterator["TopicConsumer"]:
-    """Yield a consumer that commits to `group`, unless the topic's settings name another."""
+    """Yield a consumer. The library requires a `group`."""
     consumer = TopicConsumer(thread := ClientThread(topic))
     try:
         await thread.call(lambda: consumer._open(group))
@@ -67,111 +70,66 @@ class TopicConsumer:
     """A topic's consumer. Its methods raise Rejected or NotAccepted, and the private ones run in its thread."""
 
     _consumer: Consumer
-    _admin: AdminClient
 
     def __init__(self, thread: ClientThread) -> None:
         self._thread, self._name = thread, thread.topic.name
-        self._has_warned = False
 
-    async def describe(self) -> TopicState:
-        """Ask the cluster about the topic."""
-        return await self._thread.call(self._describe)
-
-    async def offsets(self, partition: int) -> tuple[int, int]:
-        """Return a partition's oldest offset, and the one after its last committed transaction."""
-        asked = TopicPartition(self._name, partition)
-        offsets = await self._thread.call(lambda: self._consumer.get_watermark_offsets(asked, timeout=_REQUEST_S))
-        if offsets is None or min(offsets) < 0:
-            raise NotAccepted(f"Kafka has not told the offsets of {self._name}/{partition}.")
-        return offsets
-
-    async def assign(self, partition: int, offset: int) -> None:
-        """Begin to fetch a partition at an offset."""
-        assigned = [TopicPartition(self._name, partition, offset)]
+    async def assign(self, offsets: Mapping[int, int]) -> None:
+        """Begin to fetch partitions at these offsets."""
+        assigned = [TopicPartition(self._name, partition, offset) for partition, offset in offsets.items()]
         await self._thread.call(lambda: self._consumer.incremental_assign(assigned))
 
-    async def unassign(self, partition: int) -> None:
-        """Stop fetching a partition, and drop its fetched messages."""
-        await self._thread.call(lambda: self._consumer.incremental_unassign([TopicPartition(self._name, partition)]))
+    async def unassign(self, partitions: Collection[int]) -> None:
+        """Stop fetching partitions, and drop their fetched messages."""
+        assigned = [TopicPartition(self._name, each) for each in partitions]
+        await self._thread.call(lambda: self._consumer.incremental_unassign(assigned))
 
-    async def read(self) -> list[Fetched]:
+    async def read(self, limit: int) -> list[Fetched]:
         """Return a page of what was fetched, in each partition's order. It is empty if nothing arrives soon."""
-        return await self._thread.call(self._read)
-
-    async def commit(self, positions: Mapping[int, int]) -> dict[int, int]:
-        """Send the next offsets to the group, without waiting. Return each partition's lag at the last fetch."""
-        return await self._thread.call(lambda: self._commit(positions))
+        return await self._thread.call(lambda: self._read(limit))
 
     def _open(self, group: str) -> None:
-        fixed = {**CONSUMER_SETTINGS, **_NO_CREATION, "on_commit": self._note_commit}
-        self._consumer = Consumer(self._thread.settings({**_DEFAULTS, "group.id": group}, fixed))
-        self._admin = AdminClient(self._thread.settings({}, _NO_CREATION))
+        # librdkafka refuses a fetch size below this setting, which is meant for a sink.
+        fetch_bytes = max(_FETCH_BYTES, int(str(self._thread.topic.settings.get("message.max.bytes", 0))))
+        defaults = {**_DEFAULTS, "fetch.max.bytes": fetch_bytes, "group.id": group}
+        self._consumer = Consumer(self._thread.settings(defaults, {**CONSUMER_SETTINGS, **NO_CREATION}))
 
     def _close(self) -> None:
-        vars(self).pop("_admin", None)
         if (consumer := vars(self).pop("_consumer", None)) is not None:
             consumer.close()
 
-    def _describe(self) -> TopicState:
-        try:
-            cluster = self._admin.list_topics(self._name, timeout=_REQUEST_S)
-        finally:
-            # It runs the callbacks, which say why a connection has failed.
-            self._admin.poll(0)
-        self._thread.connection_error = None
-        topic = cluster.topics[self._name]
-        if topic.error is not None and topic.error.code() == KafkaError.UNKNOWN_TOPIC_OR_PART:
-            raise NotAccepted(f"Kafka at {self._thread.topic.servers} has no topic {self._name}.")
-        if topic.error is not None:
-            raise KafkaException(topic.error)
-        has_leader = {number: each.leader >= 0 for number, each in sorted(topic.partitions.items())}
-        # librdkafka asks only the controller for an id.
-        return TopicState(has_leader, self._read_id() if cluster.controller_id in cluster.brokers else 0)
-
-    def _read_id(self) -> int:
-        futures = self._admin.describe_topics(TopicCollection([self._name]), request_timeout=_REQUEST_S)
-        id_ = futures[self._name].result().topic_id
-        return 0 if id_ is None else int(id_.get_least_significant_bits()) % 2**62
-
-    def _read(self) -> list[Fetched]:
+    def _read(self, limit: int) -> list[Fetched]:
         # `consume` would wait for a full page.
-        if (first := self._consumer.poll(POLL_S)) is None:
-            return []
-        return [self._converted(each) for each in (first, *self._consumer.consume(EVENTS_READ_MAX - 1, 0))]
+        first = self._consumer.poll(POLL_S)
+        messages = [] if first is None else [first, *self._consumer.consume(limit - 1, 0)]
+        if self._thread.has_lost_cluster:
+            # Another cluster may answer next, so the positions must be checked again.
+            error = self._thread.connection_error
+            raise self._thread.translated(error) if error else NotAccepted("No broker of Kafka answers.")
+        return [fetched for each in messages if (fetched := self._converted(each)) is not None]
 
-    def _converted(self, message: Message) -> Fetched:
-        partition, offset, error = message.partition(), message.offset() or 0, message.error()
-        if partition is None or (error is not None and error.fatal()):
-            raise KafkaException(error)
+    def _converted(self, message: Message) -> Fetched | None:
+        partition, offset, error = message.partition() or 0, message.offset() or 0, message.error()
         if error is None:
-            time_ms = message.timestamp()[1]
-            return KafkaMessage(partition, offset, time_ms, message.key(), message.value(), _headers_of(message))
+            headers = _headers_of(message)
+            time_ms, key, value = message.timestamp()[1], message.key(), message.value()
+            return KafkaMessage(partition, offset, time_ms, key, value, headers or _NO_HEADERS, headers is None)
+        if error.fatal():
+            raise KafkaException(error)
+        if message.topic() is None:
+            # It concerns the group, although it has the partition number 0.
+            return None
         if error.code() == KafkaError._PARTITION_EOF:
             return PartitionEnd(partition, offset)
         return PartitionError(partition, self._thread.translated(error))
 
-    def _commit(self, positions: Mapping[int, int]) -> dict[int, int]:
-        offsets = [TopicPartition(self._name, partition, offset) for partition, offset in positions.items()]
-        if offsets:
-            self._consumer.commit(offsets=offsets, asynchronous=True)
-        ends = {each.partition: self._consumer.get_watermark_offsets(each, cached=True)[1] for each in offsets}
-        return {partition: max(0, end - positions[partition]) for partition, end in ends.items() if end >= 0}
 
-    def _note_commit(self, error: KafkaError | None, partitions: list[TopicPartition]) -> None:
-        error = error or next((each.error for each in partitions if each.error), None)
-        if error is not None and not self._has_warned:
-            message = "The consumer group of %s is not updated, so Kafka's lag monitors are wrong. %s"
-            LOG.warning(message, self._name, self._thread.translated(error))
-        self._has_warned = error is not None
-
-
-def _headers_of(message: Message) -> Mapping[str, bytes]:
-    """Return the last value of each header. A null is empty."""
+def _headers_of(message: Message) -> Mapping[str, bytes] | None:
+    """Return the last value of each header, or None if a name is not UTF-8. A null value is empty."""
     try:
-        headers = message.headers()
+        headers = _read_headers(message)
     except (UnicodeDecodeError, SystemError):
-        # The protocol requires UTF-8 for names, and the library returns all headers or none.
-        return _NO_HEADERS
+        return None
     if not headers:
         return _NO_HEADERS
     return {name: value if isinstance(value, bytes) else b"" for name, value in dict(headers).items()}

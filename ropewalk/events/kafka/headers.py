@@ -12,6 +12,7 @@ from msgspec.structs import asdict
 
 from ropewalk.events.cloudevents import UNTRACED, CloudEvent
 
+CONTENT_TYPE: Final = "content-type"
 ID: Final = "ce_id"
 SOURCE: Final = "ce_source"
 TIME: Final = "ce_time"
@@ -20,7 +21,7 @@ TYPE: Final = "ce_type"
 _TRACE: Final = ("traceparent", "tracestate")
 """The headers that OpenTelemetry's Kafka instrumentations read and write."""
 
-_RENAMED: Final = {"datacontenttype": "content-type"}
+_RENAMED: Final = {"datacontenttype": CONTENT_TYPE}
 _DATA: Final = ("data", "data_base64")
 
 

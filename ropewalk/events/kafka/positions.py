@@ -5,7 +5,7 @@
     events:anchor:kafka:orders/3@    the last message's offset + 1, then bits of a checksum of its timestamp
     events:id:kafka:orders/3@        bits of the topic's id
 
-`@` is followed by the partition's number in `after`, if it has one. A mailbox accepts only a delivery that continues
+`@` is followed by the number in `after` that has begun the position. A mailbox accepts only a delivery that continues
 its number, and stores that in the record that takes the messages. So each message is taken once.
 
 Pure:       no I/O, clock or randomness.

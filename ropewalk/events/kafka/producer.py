@@ -25,6 +25,9 @@ _DEFAULTS: Final = {
     "message.max.bytes": 16 * 1_048_576,
 }
 
+_COMPACT: Final = {"compression.type": "gzip", "batch.num.messages": 1}
+"""For a page that the broker has found too large. Its limit applies to a compressed batch."""
+
 _PATIENCE_S: Final = 5.0
 """The wait for acknowledgements after which it is reported."""
 
@@ -60,12 +63,17 @@ class TopicProducer:
         """The keys of which Kafka has acknowledged a message in this attempt."""
         self._refusal: RopewalkError | None = None
         """The first error about a message in this attempt."""
+        self._is_too_large = False
+        """True once the broker has refused the size of a batch of the current page."""
 
     async def send(self, messages: Sequence[OutgoingMessage]) -> None:
         """Return once Kafka has all messages. Errors are retried."""
         async with self._turn:
             self._unacknowledged = dict(enumerate(messages))
             await self._retries.run(self._attempt)
+            if self._is_too_large:
+                self._is_too_large = False
+                await self._thread.call(self._close)
 
     async def _attempt(self) -> None:
         now_s = asyncio.get_running_loop().time
@@ -98,7 +106,8 @@ class TopicProducer:
         """
         self._refusal = None
         if self._producer is None:
-            self._producer = Producer(self._thread.settings(_DEFAULTS, PRODUCER_SETTINGS))
+            fixed = {**PRODUCER_SETTINGS, **_COMPACT} if self._is_too_large else PRODUCER_SETTINGS
+            self._producer = Producer(self._thread.settings(_DEFAULTS, fixed))
         name, first_keys = self._thread.topic.name, set[bytes]()
         for index, (key, value, headers) in list(self._unacknowledged.items()):
             if key in first_keys:
@@ -123,7 +132,15 @@ class TopicProducer:
             self._acknowledged_keys.add(self._unacknowledged.pop(index).key)
         elif self._refusal is None and error.code() not in (KafkaError._PURGE_QUEUE, KafkaError._PURGE_INFLIGHT):
             cause, event = self._thread.translated(error), self._unacknowledged[index].headers[ID]
-            self._refusal = type(cause)(f"The event {event} was refused. {cause}")
+            problem = f"The event {event} was refused. {cause}"
+            if error.code() == KafkaError.MSG_SIZE_TOO_LARGE and not self._is_too_large:
+                self._is_too_large = True
+                self._refusal = NotAccepted(f"{problem} It is sent again, alone and compressed.")
+            elif error.code() == KafkaError.MSG_SIZE_TOO_LARGE:
+                advice = f"Raise the topic's max.message.bytes, or pass skip={{{event!r}}} to with_kafka."
+                self._refusal = Rejected(f"{problem} {advice}")
+            else:
+                self._refusal = type(cause)(problem)
 
     def _close(self) -> None:
         producer, self._producer = self._producer, None

@@ -55,7 +55,12 @@ _SINKS: Final = ExtensionKey[frozenset[str]]("ropewalk.kafka_sinks", default=fro
 @attachable
 @at_each_site
 def with_kafka(
-    service: Service, topic: KafkaTopic, *, kinds: Collection[str] | None = None, accept_missed: bool = False
+    service: Service,
+    topic: KafkaTopic,
+    *,
+    kinds: Collection[str] | None = None,
+    accept_missed: bool = False,
+    skip: Collection[str] = (),
 ) -> Service:
     """Return the service or app, which now sends its events to a Kafka topic, at least once and keyed by subject.
 
@@ -64,14 +69,17 @@ def with_kafka(
         topic: The topic. Call this function again for another one.
         kinds: The kinds of event to send. The default is all.
         accept_missed: Skips events that are no longer retained. By default the sink stops at such a gap.
+        skip: The ids of events that are not sent, since the broker refuses them.
     """
     if not isinstance(topic, KafkaTopic):
         raise Rejected('Name the topic as in with_kafka(app, KafkaTopic("orders", "kafka:9092")).')
     if kinds is not None and (isinstance(kinds, str) or not kinds):
         raise Rejected('`kinds` lists at least one kind of event, as in kinds={"order.paid"}.')
+    if isinstance(skip, str):
+        raise Rejected(f"`skip` lists ids of events, as in skip={{{skip!r}}}.")
     if topic.alias in _SINKS.of(service):
         raise Rejected(f"{service.name} already sends to {topic.alias}. For another cluster, set another `alias`.")
-    task = partial(_send_events, topic, None if kinds is None else frozenset(kinds), accept_missed)
+    task = partial(_send_events, topic, None if kinds is None else frozenset(kinds), accept_missed, frozenset(skip))
     return extend(
         service,
         _SINKS.to(_SINKS.of(service) | {topic.alias}),
@@ -79,12 +87,15 @@ def with_kafka(
     )
 
 
-async def _send_events(topic: KafkaTopic, kinds: Set[str] | None, accept_missed: bool, node: "Node") -> None:
+async def _send_events(
+    topic: KafkaTopic, kinds: Set[str] | None, accept_missed: bool, skip: Set[str], node: "Node"
+) -> None:
     feed = cast("Node", publisher_of(node))
     declared = DECLARED_KINDS.of(feed.service)
     if kinds is not None and declared is not None and (unknown := kinds - declared):
         LOG.warning("%s has no events of the kind %r, which it sends to %s.", node.name, min(unknown), topic.label)
-    await _Sink(feed, topic, kinds, INTERNAL_EVENTS.of(feed.service), accept_missed, node.cluster.opened_ns).run()
+    internal = INTERNAL_EVENTS.of(feed.service)
+    await _Sink(feed, topic, kinds, internal, accept_missed, skip, node.cluster.opened_ns).run()
 
 
 @dataclass(eq=False)
@@ -96,6 +107,7 @@ class _Sink:
     kinds: Set[str] | None
     internal: Set[str]
     accept_missed: bool
+    skip: Set[str]
     opened_ns: int
     """When its node was opened. With `start="latest"`, a new sink skips only earlier events."""
     _sent: dict[int, int] = field(default_factory=dict)
@@ -189,6 +201,9 @@ class _Sink:
             is_wanted = event.kind not in self.internal if self.kinds is None else event.kind in self.kinds
             if is_wanted:
                 origin = Origin(log, numbered.number, numbered.time_ns)
+                if self.skip and origin.event_id in self.skip:
+                    LOG.warning("%s skips the event %s for %s.", self.feed.name, origin.event_id, self.subscriber)
+                    continue
                 trace = told_headers(page.traces.get(numbered.number, UNTRACED))
                 # An event without data must not become a tombstone.
                 data = event.data or _NIL

@@ -67,7 +67,10 @@ _HIDDEN: Final = "***"
 
 
 class KafkaMessage(msgspec.Struct, frozen=True, gc=False):
-    """A message that was read. `time_ms` is its timestamp, or -1. A tombstone has no `value`."""
+    """A message that was read. `time_ms` is its timestamp, or -1. A tombstone has no `value`.
+
+    If it `has_invalid_headers`, a name is not UTF-8, and `headers` is empty.
+    """
 
     partition: int
     offset: int
@@ -75,6 +78,7 @@ class KafkaMessage(msgspec.Struct, frozen=True, gc=False):
     key: bytes | None
     value: bytes | None
     headers: Mapping[str, bytes]
+    has_invalid_headers: bool = False
 
 
 @dataclass(frozen=True)

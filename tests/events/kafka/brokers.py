@@ -85,9 +85,9 @@ class Cluster:
 
 
 class MockCluster(Cluster):
-    """One broker in this process."""
+    """Brokers in this process, numbered from 1."""
 
-    def __init__(self):
+    def __init__(self, brokers=1):
         # The library that the extension has loaded answers for it.
         self._library = library = ctypes.CDLL(cimpl.__file__)
         library.rd_kafka_conf_new.restype = library.rd_kafka_new.restype = ctypes.c_void_p
@@ -96,7 +96,7 @@ class MockCluster(Cluster):
         settings, error = ctypes.c_void_p(library.rd_kafka_conf_new()), ctypes.create_string_buffer(512)
         library.rd_kafka_conf_set(settings, b"log_level", b"0", error, ctypes.c_size_t(512))
         self._client = ctypes.c_void_p(library.rd_kafka_new(0, settings, error, ctypes.c_size_t(512)))
-        self._cluster = ctypes.c_void_p(library.rd_kafka_mock_cluster_new(self._client, 1))
+        self._cluster = ctypes.c_void_p(library.rd_kafka_mock_cluster_new(self._client, brokers))
         self.servers = library.rd_kafka_mock_cluster_bootstraps(self._cluster).decode()
         self.show_ids(True)
 
@@ -122,13 +122,36 @@ class MockCluster(Cluster):
     def refuse_next_batch(self, code):
         self._call("push_request_errors_array", ctypes.c_int16(0), ctypes.c_size_t(1), (ctypes.c_int * 1)(code))
 
+    def produce_with_header(self, topic, key, value, name):
+        """Send a message whose header has any bytes as its name, which the Python client can't."""
+        library, size = self._library, ctypes.c_size_t
+        library.rd_kafka_brokers_add(self._client, self.servers.encode())
+        # Each part follows its `rd_kafka_vtype_t`.
+        parts = 1, topic.name.encode(), 4, value, size(len(value)), 5, key, size(len(key)), 9, name, b"", size(0)
+        assert library.rd_kafka_producev(self._client, *parts, 0) == 0
+        assert library.rd_kafka_flush(self._client, PATIENCE_S * 1_000) == 0
+
+    def accept_batches(self):
+        self._call("clear_request_errors", ctypes.c_int16(0))
+
+    def set_leader(self, topic, partition, broker):
+        assert self._call("partition_set_leader", topic.name.encode(), partition, broker) == 0
+
+    def set_coordinator(self, group, broker):
+        assert self._call("coordinator_set", b"group", group.encode(), broker) == 0
+
+    def refuse_groups(self):
+        """Answer the next searches for a coordinator as a broker does if a permission is missing."""
+        codes = (ctypes.c_int * 1_000)(*[KafkaError.GROUP_AUTHORIZATION_FAILED] * 1_000)
+        self._call("push_request_errors_array", ctypes.c_int16(10), ctypes.c_size_t(len(codes)), codes)
+
     @contextmanager
-    def down(self):
-        assert self._call("broker_set_down", 1) == 0
+    def down(self, broker=1):
+        assert self._call("broker_set_down", broker) == 0
         try:
             yield
         finally:
-            assert self._call("broker_set_up", 1) == 0
+            assert self._call("broker_set_up", broker) == 0
 
 
 class RealCluster(Cluster):

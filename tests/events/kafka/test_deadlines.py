@@ -5,6 +5,7 @@ import time
 
 from ropewalk import App, Flow
 from ropewalk.events.kafka.consumer import TopicConsumer
+from ropewalk.events.kafka.source import TopicSubscription
 from ropewalk.storage.memory import MemoryEngine
 from tests.app.test_deadlines import overdue, started
 from tests.waiting import until
@@ -12,7 +13,7 @@ from tests.waiting import until
 
 def test_a_message_that_came_in_time_answers_its_wait_after_an_outage(kafka, monkeypatch):
     app, topic, engine = App("deadlines"), kafka.topic(2), MemoryEngine()
-    read, offsets, has_asked = TopicConsumer.read, TopicConsumer.offsets, []
+    read, read_ends, has_asked = TopicConsumer.read, TopicSubscription._read_ends, asyncio.Event()
 
     @app.workflow
     async def fulfil(flow: Flow) -> str | None:
@@ -22,23 +23,24 @@ def test_a_message_that_came_in_time_answers_its_wait_after_an_outage(kafka, mon
     def on_capture(run: str) -> None:
         fulfil.answer(run, "paid", "yes")
 
-    async def read_late(consumer):
-        """Fetch nothing until the partitions are open, and a timeout has asked for their ends too."""
-        await until(lambda: len(has_asked) > 2)
-        return await read(consumer)
+    async def read_late(consumer, limit):
+        """Fetch nothing until a timeout has learnt the partitions' ends."""
+        await has_asked.wait()
+        return await read(consumer, limit)
 
-    async def count_offsets(consumer, partition):
-        has_asked.append(partition)
-        return await offsets(consumer, partition)
+    async def note_question(subscription, admin):
+        ends = await read_ends(subscription, admin)
+        has_asked.set()
+        return ends
 
     async def main():
         async with app.open(engine) as node:
             paid, unpaid = [await started(node, fulfil, "waiting") for _ in range(2)]
-            await until(lambda: node.partitions[0].last_accepted(f"events:{topic.label}"))
+            await until(lambda: node.partitions[0].last_accepted(f"events:{topic.label}/1@"))
         kafka.produce(topic, [(paid.id, "null")])
         monkeypatch.setattr("ropewalk.app.node.background.event_progress._SILENCE_MAX_S", 120)
         monkeypatch.setattr(TopicConsumer, "read", read_late)
-        monkeypatch.setattr(TopicConsumer, "offsets", count_offsets)
+        monkeypatch.setattr(TopicSubscription, "_read_ends", note_question)
         async with app.open(engine, clock_ns=lambda: time.time_ns() + 7_200 * 10**9) as node:
             assert [await each.result(timeout_s=120) for each in (paid, unpaid)] == ["yes", None]
             assert await overdue(node) == []

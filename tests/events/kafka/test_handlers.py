@@ -40,6 +40,7 @@ def subscriber(key_type, value_type, *kinds, topic=TOPIC):
         (str | None, list[int], None, b"[1]", (None, [1])),
         (bytes, bytes, b"\xff\0", b"\0not json", (b"\xff\0", b"\0not json")),
         (bytes | None, bytes | None, None, None, (None, None)),
+        pytest.param(str, str, "ada", b'"\\"%s"' % (b"[" * 99), ("ada", '"' + "[" * 99), id="brackets"),
         (str, Any, "ada", None, ("ada", None)),
         (str, bytes | None, "", b"", ("", b"")),
     ],
@@ -58,6 +59,8 @@ def test_a_handler_gets_the_key_and_the_value_by_its_annotations(key_type, value
         ("ada", None, r"offset 0 of payments/0 is a tombstone. .* add `\| None`"),
         (None, b'{"cents": 1}', "`key`"),
         (b"\xff", b'{"cents": 1}', "offset 0 of payments/0 .* key is not UTF-8"),
+        (b"\0\0\0\0\1\6ada", b'{"cents": 1}', "key is binary"),
+        pytest.param("ada", b'{"a": %s%s, "a": "]", "cents": 1}' % (b"[" * 64, b"]" * 64), "nested", id="repeated"),
         ("ada", b"", "not JSON.* send it again, and discard"),
         ("ada", b'{"cents": 1}, "key": "ben"', "not JSON"),
         ("ada", b'{"cents": 1, "name": "\xe9"}', "not JSON"),
@@ -128,6 +131,67 @@ def test_the_repeat_of_a_cloud_event_is_dropped_for_a_day(partitions):
         assert receive("/a", "1", partition=5) == 3
         test.advance(hours=2)
         assert receive("/a", "1") == 4
+
+
+@pytest.mark.parametrize(("key", "value"), [("ben", 1), ("ada", 2)])
+def test_another_message_with_a_known_id_is_a_dead_letter(key, value):
+    app, taken = subscriber(str, int)
+    headers = {"ce_source": "/a", "ce_id": "1"}
+    with app.test() as test:
+        test.receive_message(TOPIC, "ada", 1, headers=headers)
+        with pytest.raises(Refuse, match="deduplicate_s=0"):
+            test.receive_message(TOPIC, key, value, headers=headers)
+    assert taken == [("ada", 1)]
+
+
+STRUCTURED = {"content-type": "Application/CloudEvents+json; charset=UTF-8"}
+ENVELOPE = {"specversion": "1.0", "id": "1", "source": "/a", "type": "paid", "subject": None, "tries": 2}
+
+
+@pytest.mark.parametrize(
+    ("value_type", "members", "expected"),
+    [
+        (Payment, {"data": {"cents": 5}}, Payment(5)),
+        (Payment, {"data_base64": b'{"cents": 5}'}, Payment(5)),
+        (Payment | None, {}, None),
+        (str, {"data": "five", "datacontenttype": "application/vnd.pay+json"}, "five"),
+        (bytes, {"data": "<five/>", "datacontenttype": "application/xml"}, b"<five/>"),
+    ],
+)
+def test_a_structured_cloud_event_has_its_kind_its_data_and_its_id(value_type, members, expected):
+    app, taken = subscriber(str, value_type, "paid")
+    with app.test() as test:
+        for _ in range(2):
+            test.receive_message(TOPIC, "ada", ENVELOPE | members, headers=STRUCTURED)
+    assert taken == [("ada", expected)]
+
+
+@pytest.mark.parametrize(
+    ("value", "headers", "reason"),
+    [
+        ({"cents": 5}, STRUCTURED, "lacks `specversion`"),
+        (b"[" * 100_000, STRUCTURED, "value is invalid"),
+        ([ENVELOPE], {"content-type": "application/cloudevents-batch+json"}, "another format"),
+    ],
+    ids=["no envelope", "deep", "batch"],
+)
+def test_an_envelope_that_can_not_be_opened_is_a_dead_letter(value, headers, reason):
+    app, _ = subscriber(str, Any)
+    with app.test() as test, pytest.raises(Refuse, match=reason):
+        test.receive_message(TOPIC, "ada", value, headers=headers)
+
+
+@pytest.mark.parametrize("text", ["2016-12-31t23:59:59.999999z", "2016-12-31T15:59:60.5-08:00"])
+def test_each_form_of_rfc_3339_is_a_time(text):
+    app, taken = App("billing"), []
+
+    @app.subscribe(TOPIC)
+    def take(key: str, *, time: datetime) -> None:
+        taken.append(time)
+
+    with app.test() as test:
+        test.receive_message(TOPIC, "ada", 1, headers={"ce_time": text})
+    assert taken == [datetime(2016, 12, 31, 23, 59, 59, 999_999, UTC)]
 
 
 def test_a_failed_event_does_not_drop_its_repeat():

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 from dataclasses import replace
 from datetime import datetime
 
@@ -138,6 +139,24 @@ def test_no_event_passes_one_that_the_broker_refuses(mock, caplog):
     assert numbers_in(mock, topic) == {"ada": [*range(10)]}
     assert "The event writer-0-1-" in caplog.text
     assert "too large" in caplog.text
+
+
+def test_an_event_that_is_too_large_even_when_compressed_waits_until_it_is_skipped(mock, tmp_path):
+    topic, engine = mock.topic(), f"sqlite:{tmp_path}"
+
+    async def main():
+        for _ in range(100):
+            mock.refuse_next_batch(KafkaError.MSG_SIZE_TOO_LARGE)
+        async with (app := writer_to(topic)).open(engine) as node:
+            await call(app, "publish", "a", "ada")
+            [id_] = re.findall(r"skip=\{\W+([\w-]+)", await problem_of(node))
+        mock.accept_batches()
+        async with (app := writer_to(topic, skip={id_})).open(engine) as node:
+            await call(app, "publish", "a", "ada")
+            await until(lambda: has_sent_all(node))
+
+    asyncio.run(main())
+    assert numbers_in(mock, topic) == {"ada": [1]}
 
 
 def test_purged_events_stop_the_sink_until_they_may_be_missed(kafka, tmp_path):

@@ -5,6 +5,8 @@ from dataclasses import replace
 
 import pytest
 
+from ropewalk import App, Flow
+from ropewalk.coordination.workflows.limits import SIGNALS_MAX
 from ropewalk.events.kafka import KafkaTopic
 from ropewalk.observability.metrics import REGISTRY
 from tests import patient_httpx as httpx
@@ -97,6 +99,12 @@ def test_start_and_after_choose_where_it_begins(kafka, engine):
     kafka.produce(topic, numbered("ada", [3]))
     run_until(topic, engine, {"ada": [3]})
     run_until(topic, engine, {"ada": [3, 2, 3]}, after={f"{topic.name}/0": 1})
+    # Neither its removal nor a number that was used before moves the position again.
+    kafka.produce(topic, numbered("ada", [4]))
+    run_until(topic, engine, {"ada": [3, 2, 3, 4]})
+    run_until(topic, engine, {"ada": [3, 2, 3, 4, 4]}, after={f"{topic.name}/0": 3})
+    kafka.produce(topic, numbered("ada", [5]))
+    run_until(topic, engine, {"ada": [3, 2, 3, 4, 4, 5]}, after={f"{topic.name}/0": 1})
 
 
 def test_deleted_offsets_stop_only_their_partition_until_they_may_be_missed(kafka, engine):
@@ -117,7 +125,8 @@ def test_deleted_offsets_stop_only_their_partition_until_they_may_be_missed(kafk
 
 
 def test_the_markers_of_transactions_are_gaps_and_no_loss_when_they_are_deleted(kafka, engine):
-    topic = kafka.topic()
+    # The mock gives a marker no checksum.
+    topic = kafka.topic(settings={"check.crcs": bool(REAL_SERVERS)})
     for number in range(2):
         kafka.transact(topic, numbered("ada", [number]))
 
@@ -131,16 +140,16 @@ def test_the_markers_of_transactions_are_gaps_and_no_loss_when_they_are_deleted(
     run_until(topic, engine, {"ada": [0, 1, 2]})
 
 
-def test_a_batch_that_fails_its_checksum_is_not_skipped(mock, caplog):
-    topic = mock.topic(settings={"check.crcs": True})
+def test_a_batch_that_fails_its_checksum_is_not_skipped(mock):
+    topic = mock.topic()
     # The mock gives the marker of a transaction no checksum.
     for number in range(2):
         mock.transact(topic, numbered("ada", [number]))
     app = reader_of(topic)
 
     async def main():
-        async with app.open("memory:"):
-            await until(lambda: "failed CRC32C check" in caplog.text)
+        async with app.open("memory:") as node:
+            assert "failed CRC32C check" in await problem_of(node)
             await until(lambda: mock.committed(topic, "ropewalk.reader") == 1, every_s=0.3)
             await expect(app, {"ada": [0]})
 
@@ -215,8 +224,9 @@ def test_a_new_partition_is_read_from_its_start(kafka):
     asyncio.run(main())
 
 
-def test_a_missing_topic_is_named_and_not_created(kafka, caplog):
-    topic = KafkaTopic(f"{kafka.topic().name}-later", kafka.servers)
+@pytest.mark.parametrize("start", ["earliest", "latest"])
+def test_a_missing_topic_is_named_and_not_created(kafka, caplog, start):
+    topic = KafkaTopic(f"{kafka.topic().name}-later", kafka.servers, start=start)
     app = reader_of(topic)
 
     async def main():
@@ -268,3 +278,52 @@ def take(key: str, value: TYPE) -> None:
     with running("serve", "after:app", "--engine", "sqlite:data", folder=tmp_path) as server:
         ropewalk("dead-letters", "retry", "--url", server.url)
         until_sync(lambda: taken(server) == [0, 2, 3, "one", None])
+
+
+def test_a_header_whose_name_is_not_utf_8_makes_only_its_message_a_dead_letter(mock, caplog):
+    topic = mock.topic()
+    # Enough for the interpreter to specialize the call that reads headers.
+    mock.produce(topic, numbered("ada", range(50)))
+    mock.produce_with_header(topic, b"ben", b"0", "größe".encode("latin-1"))
+    mock.produce(topic, numbered("ada", [50]))
+    run_until(topic, "memory:", {"ada": [*range(51)]})
+    assert "The name of a header is not UTF-8" in caplog.text
+
+
+def test_a_kind_that_never_comes_is_a_notice_if_others_are_skipped(kafka):
+    topic, app = kafka.topic(), App("reader")
+    kafka.produce(topic, numbered("ada", range(2)), headers={"ce_type": "order.paid"})
+
+    @app.subscribe(topic, "order.payed")
+    def ship(order: str) -> None: ...
+
+    async def main():
+        async with app.open("memory:") as node:
+            return await until(lambda: [each.text for each in node.cluster.attention.report().notices])
+
+    [notice] = asyncio.run(main())
+    assert "'order.payed'" in notice
+    assert "2 messages of the kinds 'order.paid'" in notice
+
+
+def test_a_backlog_waits_for_the_workflow_that_it_signals(kafka):
+    topic, app, count = kafka.topic(), App("meters"), SIGNALS_MAX + 100
+    kafka.produce(topic, numbered("meter-1", range(count)))
+
+    @app.workflow(queued=["reading"], reuse="never")
+    async def meter(flow: Flow, total: int = 0, left: int = count) -> int:
+        for _ in range(100):
+            total += await flow.wait("reading", timeout_s=3_600, type=int)
+        if left > 100:
+            flow.continue_as_new(total, left - 100)
+        return total
+
+    @app.subscribe(topic)
+    def take(id: str, value: int) -> None:
+        meter.answer(id, "reading", value)
+
+    async def main():
+        async with app.open("memory:"):
+            return await (await meter.using(key="meter-1").start()).result(timeout_s=120)
+
+    assert asyncio.run(main()) == sum(range(count))

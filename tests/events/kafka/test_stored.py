@@ -1,8 +1,12 @@
 """What a subscriber of a topic has stored keeps its meaning."""
 
+from ropewalk.app.database.transactions.inbox import ENTRIES, claim_key
+from ropewalk.app.database.transactions.seeds import without_time
+from ropewalk.app.database.transactions.transaction import current
 from ropewalk.core.mailbox import Delivery, Envelope
 from ropewalk.events.kafka.positions import Position
 from ropewalk.events.kafka.topic import KafkaMessage
+from ropewalk.events.positions import Positions
 from tests.events.kafka.test_handlers import TOPIC, subscriber
 
 MESSAGE = KafkaMessage(3, 41, 1_800_000_000_000, b"ada", b"1", {"ce_source": b"/a", "ce_id": b"1"})
@@ -33,3 +37,22 @@ def test_a_stored_message_runs_and_its_repeat_is_dropped():
         assert taken == [("ada", 1)]
         test.receive_message(TOPIC, "ada", 1, headers=MESSAGE.headers)
     assert taken == [("ada", 1)]
+
+
+def test_an_id_that_release_0_9_0_has_stored_without_a_checksum_drops_its_repeat():
+    app, taken = subscriber(str, int)
+
+    @app.command
+    def store_id() -> None:
+        claim_key(current("a test"), without_time(ENTRIES.decode(STORED_ENTRY[2:]).seed).hex(), kept_s=60)
+
+    with app.test() as test:
+        store_id.call_sync()
+        test.receive_message(TOPIC, "ada", 1, headers=MESSAGE.headers)
+    assert taken == []
+
+
+def test_the_last_stored_number_of_after_names_the_position():
+    marks = {'events:mark:["after","kafka:payments/3","41"]': 1, 'events:mark:["after","kafka:payments/3","7"]': 2}
+    starts = [Positions(marks).start_in("kafka:payments/3", each) for each in (None, 41, 8)]
+    assert starts == [7, 7, 8]

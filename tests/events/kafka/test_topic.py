@@ -9,7 +9,7 @@ from prometheus_client import generate_latest
 
 from ropewalk.errors import Rejected
 from ropewalk.events.kafka import KafkaTopic, with_kafka
-from ropewalk.events.kafka.consumer import open_consumer
+from ropewalk.events.kafka.admin import open_admin
 from ropewalk.observability.metrics import REGISTRY
 from tests.events.kafka.apps import reader_of
 from tests.waiting import until
@@ -82,8 +82,8 @@ def test_an_error_of_the_client_names_its_cause_without_the_secret(mock, caplog,
             await until(lambda: len(node.cluster.attention.entries()) == 2)
             health = str(node.cluster.attention.entries())
         with pytest.raises(Rejected) as caught:
-            async with open_consumer(topic, group="tests") as consumer:
-                await consumer.describe()
+            async with open_admin(topic) as admin:
+                await admin.describe()
         return health, "".join(format_exception(caught.value))
 
     health, traceback = asyncio.run(main())

@@ -9,9 +9,12 @@ Checked by: tests/events/kafka/test_handlers.py
 
 import re
 from codecs import BOM_UTF8
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
+from inspect import Parameter
+from itertools import accumulate
 from types import NoneType
 from typing import Any, Final, NamedTuple, ParamSpec, TypeVar, get_args
 
@@ -21,10 +24,9 @@ from ropewalk.app.callables.calls.functions import Command, Function
 from ropewalk.app.database.key_placement.routing import RoutingRule, hinted_rule
 from ropewalk.app.database.limits import KAFKA_MESSAGE_BYTES_MAX, NESTING_MAX
 from ropewalk.app.database.messages import Call
-from ropewalk.app.database.rows.forms import check_limits
 from ropewalk.app.database.rows.layouts import alternatives
 from ropewalk.app.database.store.keys import encode_key
-from ropewalk.app.database.transactions.inbox import InboxEntry, claim_key
+from ropewalk.app.database.transactions.inbox import InboxEntry, claim_key_for
 from ropewalk.app.database.transactions.queue import moment_of
 from ropewalk.app.database.transactions.seeds import with_time, without_time
 from ropewalk.app.database.transactions.transaction import Transaction
@@ -33,6 +35,7 @@ from ropewalk.core.codec import checksum
 from ropewalk.core.dead_letters import SEND_AGAIN
 from ropewalk.core.signatures import signature_of
 from ropewalk.events.kafka import headers
+from ropewalk.events.kafka.structured import has_json_envelope, in_binary_mode, is_structured
 from ropewalk.events.kafka.topic import KafkaMessage, KafkaTopic
 
 P = ParamSpec("P")
@@ -47,9 +50,23 @@ _TOMBSTONE: Final = "$tombstone"
 _MARKED: Final = tuple(b'{"%s"' % each.encode() for each in (_UNREADABLE, _TOMBSTONE))
 _IDENTIFIED: Final = b"cloudevent:"
 """The beginning of the seed of a message with an id, which its repeats have too."""
+_REUSED_ID: Final = (
+    "An earlier message had this message's ce_source and ce_id, but another kind, key or value. If this one repeats "
+    "it, discard this dead letter. If the producer reuses ids, give the topic deduplicate_s=0, and retry."
+)
 
 _INTEGER: Final = re.compile("0|-?[1-9][0-9]{0,18}")
+_BINARY_KEY: Final = re.compile(rb"[\0-\x08]")
+"""The beginning of a binary number, or of a schema registry's prefix. Either may happen to be valid UTF-8."""
+
+_JSON_STRING: Final = re.compile(rb'"(?:[^"\\]++|\\.)*+"')
+_NO_BRACKETS: Final = bytes(each for each in range(256) if each not in b"[]{}")
+_MEMBERS: Final = msgspec.json.Decoder(dict[str, msgspec.Raw])
+
+_LEAP_SECOND: Final = re.compile(r"(?<=\d\d:\d\d:)60(\.\d+)?")
 _TIME_MAX_NS: Final = 2**63 - 1
+
+_KINDS_COUNTED_MAX: Final = 20
 
 
 class TopicSource(NamedTuple):
@@ -114,21 +131,35 @@ class MessageRouter:
         self._topic = source.topic
         self._readers = {kind.encode(): _MessageReader(handler) for kind, handler in source.handlers.items()}
         self._other = self._readers.get(ANY_KIND.encode())
+        self.unseen_kinds = {kind for kind in self._readers if kind}
+        """The kinds that have a handler, and have had no message."""
+        self.skipped: Counter[bytes] = Counter()
+        """The number of messages of the first kinds that have no handler."""
 
     def entry_for(self, message: KafkaMessage) -> bytes:
         """Return the inbox message that runs a message's handler, or no bytes if its kind has none."""
+        problem = "The name of a header is not UTF-8." if message.has_invalid_headers else ""
+        if is_structured(message) and has_json_envelope(message):
+            try:
+                message = in_binary_mode(message)
+            except ValueError as error:
+                problem = str(error)
         kind = message.headers.get(headers.TYPE, b"")
         reader, time_ns = self._readers.get(kind, self._other), _time_ns_of(message)
-        if reader is not None:
+        self.unseen_kinds.discard(kind)
+        if reader is not None and not problem:
             try:
                 arguments = reader.arguments_for(message, time_ns, self._topic.name)
             except ValueError as error:
                 arguments = self._unreadable(message, str(error))
-        elif kind:
+        elif reader is None and kind:
+            if kind in self.skipped or len(self.skipped) < _KINDS_COUNTED_MAX:
+                self.skipped[kind] += 1
             return b""
         else:
-            reader = next(iter(self._readers.values()))
-            arguments = self._unreadable(message, f"It lacks the header {headers.TYPE}, and all handlers name kinds.")
+            reader = reader or next(iter(self._readers.values()))
+            problem = problem or f"It lacks the header {headers.TYPE}, and all handlers name kinds."
+            arguments = self._unreadable(message, problem)
         if self._topic.ordered_by == "key":
             lane = reader.rule.key_of(arguments)
         else:
@@ -174,6 +205,8 @@ class _MessageReader:
         values[self._key] = self._key_of(message.key)
         if self._value:
             is_json = message.value is not None and not self._has_binary_value
+            if is_json and is_structured(message):
+                raise ValueError("Its CloudEvent has another format than JSON. Annotate the value as `bytes`.")
             values[self._value] = _json_in(message.value or b"") if is_json else message.value
         for name in self._attributes:
             values[name] = self._attribute(name, message, time_ns)
@@ -187,6 +220,10 @@ class _MessageReader:
     def _key_of(self, key: bytes | None) -> object:
         if key is None or self._has_binary_key:
             return key
+        if _BINARY_KEY.match(key):
+            raise ValueError(
+                "Its key is binary, as with a schema registry's prefix. To take any key, annotate it as `bytes`."
+            )
         try:
             text = key.decode()
         except UnicodeDecodeError:
@@ -216,16 +253,22 @@ def _json_in(value: bytes) -> msgspec.Raw:
     """Return a value as a member of the arguments. Raises ValueError unless it is one JSON value."""
     json = value.removeprefix(BOM_UTF8)
     try:
-        decoded = msgspec.json.decode(json)
+        msgspec.json.decode(json)
     except (ValueError, RecursionError) as error:
         hint = " It may have the prefix of a schema registry." if value.startswith(b"\0") else ""
         raise ValueError(
             f"Its value is not JSON ({error}).{hint} To take any value, annotate it as `bytes`."
         ) from None
     # The inbox parses it again at every replay, where the stack may be deeper.
-    if json.count(b"[") + json.count(b"{") > NESTING_MAX:
-        check_limits(decoded)
+    if json.count(b"[") + json.count(b"{") > NESTING_MAX and _depth_of(json) > NESTING_MAX:
+        raise ValueError(f"Its value is nested deeper than the limit of {NESTING_MAX} levels.")
     return msgspec.Raw(json)
+
+
+def _depth_of(json: bytes) -> int:
+    """Return the nesting depth of valid JSON. Its decoded value would lack the members that it repeats."""
+    brackets = _JSON_STRING.sub(b"", json).translate(None, _NO_BRACKETS)
+    return max(accumulate(1 if each in b"[{" else -1 for each in brackets), default=0)
 
 
 def _time_ns_of(message: KafkaMessage) -> int:
@@ -233,7 +276,9 @@ def _time_ns_of(message: KafkaMessage) -> int:
     time_ns = message.time_ms * 1_000_000
     if text := message.headers.get(headers.TIME):
         with suppress(ValueError):
-            if (moment := datetime.fromisoformat(text.decode())).tzinfo is not None:
+            # RFC 3339 allows a lower-case `t` and `z`, and a leap second.
+            moment = datetime.fromisoformat(_LEAP_SECOND.sub("59.999999", text.decode().upper()))
+            if moment.tzinfo is not None:
                 time_ns = round(moment.timestamp() * 1_000_000) * 1_000
     return min(max(time_ns, 0), _TIME_MAX_NS)
 
@@ -251,10 +296,27 @@ def run_topic_handler(
     if is_unreadable(call):
         arguments = _tombstone_arguments(handler, msgspec.json.decode(arguments))
     identity, kept_s = without_time(transaction.seed), source.topic.deduplicate_s
-    if kept_s and identity.startswith(_IDENTIFIED) and not claim_key(transaction, identity.hex(), kept_s=kept_s):
-        transaction.commit()
-        return b"null"
+    if kept_s and identity.startswith(_IDENTIFIED):
+        content = [_content_of(handler, arguments)]
+        earlier = claim_key_for(transaction, identity.hex(), content, kept_s=kept_s)
+        # Release 0.9.0 stored no checksum.
+        if earlier in (content, []):
+            transaction.commit()
+            return b"null"
+        if earlier is not None:
+            raise Refuse("reused_id", _REUSED_ID, 409)
     return handler.run(transaction, arguments, True)
+
+
+def _content_of(handler: Command[Any, Any], arguments: bytes) -> bytes:
+    """Return a checksum of a call's handler, key and value. A repeat may have another offset, time or trace."""
+    parameters = handler.signature.parameters
+    parts = [
+        bytes(value)
+        for name, value in _MEMBERS.decode(arguments).items()
+        if name == "kind" or name not in parameters or parameters[name].kind is not Parameter.KEYWORD_ONLY
+    ]
+    return checksum(msgspec.msgpack.encode((handler.name, parts)))[:8]
 
 
 def _tombstone_arguments(handler: Command[Any, Any], members: dict[str, Any]) -> bytes:

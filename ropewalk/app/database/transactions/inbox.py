@@ -156,11 +156,16 @@ def claim_linked_key(
 
 def claim_key(transaction: Transaction, key: str, *, kept_s: int) -> bool:
     """Keep a key that all commands share, and return True, unless it is kept already."""
+    return claim_key_for(transaction, key, [], kept_s=kept_s) is None
+
+
+def claim_key_for(transaction: Transaction, key: str, checksums: list[bytes], *, kept_s: int) -> list[bytes] | None:
+    """Keep such a key with `checksums`, and return None. If it is kept already, return its checksums."""
     key = f"\0\0{key}"
-    if queue.find_by_key(transaction, INBOX, key):
-        return False
-    _keep(transaction, key, _Tombstone("", cancels=True), kept_s)
-    return True
+    if found := queue.find_by_key(transaction, INBOX, key):
+        return _TOMBSTONES.decode(found[1].arguments).checksums
+    _keep(transaction, key, _Tombstone("", cancels=True, checksums=checksums), kept_s)
+    return None
 
 
 def _keep(transaction: Transaction, key: str, tombstone: _Tombstone, kept_s: int) -> None:

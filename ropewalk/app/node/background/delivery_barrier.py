@@ -16,45 +16,36 @@ from typing import Final, cast
 
 from msgspec.structs import replace
 
-from ropewalk.app.callables.calls.rerouting import active_partitions
 from ropewalk.app.callables.registry import APP_CODE, Registry
 from ropewalk.app.node.background.event_progress import WAIT_MAX_S, source_count, wait_for_events
 from ropewalk.app.node.background.link_progress import wait_for_linked_calls
+from ropewalk.app.node.background.message_barrier import wait_for_messages
 from ropewalk.coordination.workflows.overdue import stall_finding
-from ropewalk.core.mailbox import MailCounts
-from ropewalk.errors import NotAccepted, Rejected, RopewalkError
-from ropewalk.host.retry_loops import retry, schedule
-from ropewalk.runtime.handles import PartitionHandle, ServiceHandle
-from ropewalk.runtime.inspections import Inspection
+from ropewalk.errors import RopewalkError
+from ropewalk.runtime.handles import ServiceHandle
 from ropewalk.runtime.node import Node
-from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.partition_count import is_app
-from ropewalk.runtime.placed_partition import replica_of
-from ropewalk.runtime.scatter_gather import ask_each
-from ropewalk.storage.read_levels import STRONG
 
 _START_WAIT_S: Final = 5.0
 """Longer than the longest pause between two deliveries. A partition that is down must not prevent a start."""
-
-_PAUSES_S: Final = (0.002, 0.01, 0.05, 0.2)
 
 
 async def wait_for_answers(node: ServiceHandle, journal: ServiceHandle) -> None:
     """Wait until a journal has all that commands have sent so far. A run's owner may have to relay it."""
     apps = [each for each in cast(Node, node).colocated.values() if is_app(each.service)]
     subscribers = [each for each in apps if source_count(cast(Registry, APP_CODE.of(each.service)))]
-    wait_for_messages = partial(_wait_for_messages, cast(Node, node), [journal])
+    wait_for_mail = partial(wait_for_messages, cast(Node, node), [journal])
     if not subscribers:
         await _wait_for_links(apps)
-        await wait_for_messages(hops=2)
+        await wait_for_mail(hops=2)
         return
     with _reporting_stall(journal):
         # To the wait for events, a partition that is down would look like a backlog.
-        await wait_for_messages(hops=1)
+        await wait_for_mail(hops=1)
         await _wait_for_links(apps)
     await wait_for_events(subscribers)
     with _reporting_stall(journal):
-        await wait_for_messages(hops=2)
+        await wait_for_mail(hops=2)
 
 
 async def _wait_for_links(apps: Sequence[Node]) -> None:
@@ -79,45 +70,4 @@ async def wait_for_cancellations(node: Node) -> None:
     names = f"{node.name}-jobs", f"{node.name}-workflows"
     with suppress(TimeoutError, RopewalkError):
         async with asyncio.timeout(_START_WAIT_S):
-            await _wait_for_messages(node, [own for name, own in node.companions.items() if name in names], hops=3)
-
-
-async def _wait_for_messages(node: Node, receivers: Sequence[ServiceHandle], *, hops: int) -> None:
-    services = [*(each for each in node.colocated.values() if is_app(each.service)), *receivers]
-    for _ in range(hops):
-        await retry(partial(_wait_for_one_hop, services), pause_s=_PAUSES_S[-1])
-
-
-async def _wait_for_one_hop(services: Sequence[ServiceHandle]) -> None:
-    """Wait until the partitions of some services have accepted what they have sent to each other so far."""
-    partitions = [each for service in services for each in await active_partitions(service)]
-    counts = await ask_each(partitions, lambda number: _current_counts(partitions[number], partitions))
-    for receiver, own in zip(partitions, counts, strict=True):
-        accepted, pauses = own.accepted, schedule(_PAUSES_S)
-        for sender, other in zip(partitions, counts, strict=True):
-            while accepted.get(sender.log_name, 0) < other.sent.get(receiver.log_name, 0):
-                await asyncio.sleep(next(pauses))
-                accepted = (await _current_counts(receiver, partitions)).accepted
-
-
-async def _current_counts(partition: PartitionHandle, peers: Sequence[PartitionHandle]) -> MailCounts:
-    # A replica with outdated code forwards Strong reads, so it may be behind after one.
-    is_outdated = (local := replica_of(partition)) is not None and local.only_shows
-    try:
-        return await _COUNTS.of(partition, None, on_leader=is_outdated)
-    except NotAccepted as error:
-        if local is not None or not isinstance(error.__cause__, Rejected):
-            raise
-    # The leader lacks the inspection if its code has no jobs.
-    logs = [each.log_name for each in peers]
-    sent = await ask_each(peers, lambda number: partition.last_sent(logs[number]))
-    accepted = await ask_each(peers, lambda number: partition.last_accepted(logs[number]))
-    return MailCounts(dict(zip(logs, accepted, strict=True)), dict(zip(logs, sent, strict=True)), {})
-
-
-async def _counts(local: LocalPartition, _: None) -> MailCounts:
-    await local.read_snapshot(lambda *_: None, level=STRONG)
-    return local.partition.mailbox.counts()
-
-
-_COUNTS: Final = Inspection("app.current_mail_counts", _counts, question=None, result=MailCounts)
+            await wait_for_messages(node, [own for name, own in node.companions.items() if name in names], hops=3)

@@ -21,6 +21,7 @@ from ropewalk.app.database.store.schema import QUEUE, QUEUE_END
 from ropewalk.app.database.transactions import queue
 from ropewalk.app.database.transactions.inbox import ENTRIES, INBOX, ORDERED
 from ropewalk.app.node.background.event_progress import EventProgress, tracking_progress
+from ropewalk.app.node.background.signal_backpressure import SignalBackpressure
 from ropewalk.app.node.background.source_check import SourceCheck
 from ropewalk.app.state_machine.followed_tables.messages import LINK_STEP, is_linked_command
 from ropewalk.app.state_machine.machine import AppMachine
@@ -50,6 +51,7 @@ class _AppSubscription(Subscription):
     code: Registry
     source_check: SourceCheck
     progress: EventProgress
+    backpressure: SignalBackpressure
     _done_ns: int = 0
     """The events that arrived before this time have run."""
 
@@ -58,6 +60,7 @@ class _AppSubscription(Subscription):
         return 1
 
     def route(self, event: ReceivedEvent, trace: Mapping[str, str], stamp: bytes) -> tuple[int, bytes] | None:
+        self.backpressure.note_event()
         return (0, message) if (message := message_for(self.code, self.name, event, trace, stamp)) else None
 
     @property
@@ -87,6 +90,7 @@ class _AppSubscription(Subscription):
     async def processed(self) -> None:
         handlers = [each.name for (source, _), each in self.code.handlers.items() if source == self.name]
         self._done_ns = await wait_for_inbox(cast(Node, self.own), handlers, self._done_ns, self._note_progress)
+        await self.backpressure.wait()
 
     def _note_progress(self) -> None:
         for committer in self.committers.values():
@@ -100,6 +104,7 @@ async def deliver_events(code: Registry, node: Node) -> None:
         for source in code.sources.values():
             at = source.at or node.colocated[source.name]
             check = SourceCheck(code, source, node.partitions[0])
+            backpressure = SignalBackpressure(code, node)
             subscription = _AppSubscription(
                 node,
                 source.name,
@@ -107,6 +112,8 @@ async def deliver_events(code: Registry, node: Node) -> None:
                 after=source.after,
                 accept_missed=source.accept_missed,
                 credentials=for_delivery(code.source_credentials.get(source.name, FROM_ENVIRONMENT)),
+                page_limit=backpressure.page_limit,
+                backpressure=backpressure,
                 code=code,
                 source_check=check,
                 progress=stack.enter_context(tracking_progress(node, source.name)),

@@ -3,23 +3,38 @@
 Checked by: tests/events/kafka/test_source.py
 """
 
+from collections.abc import Iterator
+from functools import partial
+
 from ropewalk.app.callables.calls.topic_handlers import MessageRouter, TopicSource
+from ropewalk.app.callables.registry import Registry
 from ropewalk.app.node.background.event_delivery import wait_for_inbox
 from ropewalk.app.node.background.event_progress import tracking_progress
+from ropewalk.app.node.background.signal_backpressure import SignalBackpressure
+from ropewalk.core.attention import Finding
 from ropewalk.events.kafka.source import TopicSubscription
+from ropewalk.events.kafka.topic import KafkaMessage
 from ropewalk.runtime.node import Node
 
 
-async def deliver_messages(source: TopicSource, node: Node) -> None:
+async def deliver_messages(code: Registry, source: TopicSource, node: Node) -> None:
     """Deliver a topic's messages, each page after the handlers of the previous one, until cancelled."""
     handlers, done_ns = [each.name for each in source.handlers.values()], 0
 
     async def processed() -> None:
         nonlocal done_ns
         done_ns = await wait_for_inbox(node, handlers, done_ns)
+        await backpressure.wait()
 
-    route = MessageRouter(source).entry_for
-    with tracking_progress(node, source.topic.label) as progress:
+    def route(message: KafkaMessage) -> bytes:
+        backpressure.note_event()
+        return router.entry_for(message)
+
+    router, backpressure = MessageRouter(source), SignalBackpressure(code, node)
+    with (
+        tracking_progress(node, source.topic.label) as progress,
+        node.cluster.attention.watching(partial(_kind_notices, node.name, source.topic.label, router)),
+    ):
         await TopicSubscription(
             node,
             source.topic,
@@ -28,4 +43,22 @@ async def deliver_messages(source: TopicSource, node: Node) -> None:
             after=source.after,
             accept_missed=source.accept_missed,
             while_connected=progress.run,
+            page_limit=backpressure.page_limit,
         ).run()
+
+
+def _kind_notices(app: str, topic: str, router: MessageRouter) -> Iterator[Finding]:
+    """Yield a notice if a handler's kind may be misspelt: it has had no message, while others were skipped."""
+    if router.skipped and router.unseen_kinds:
+        unseen, skipped = (
+            ", ".join(repr(kind[:100].decode(errors="replace")) for kind in sorted(kinds))
+            for kinds in (router.unseen_kinds, router.skipped)
+        )
+        yield Finding(
+            "subscriber_kinds",
+            f"{app} of {topic}",
+            f"{app} has had no message of {topic} with the kind {unseen} since it started.",
+            f"It has skipped {router.skipped.total():,} messages of the kinds {skipped}, which have no handler.",
+            "If a kind is misspelt, correct it, and read the skipped messages again with `after`.",
+            is_notice=True,
+        )
