@@ -1,5 +1,7 @@
 # An image of a service: build it in the root of a clone, with the service's module in SERVICE.
 #     docker build --file deploy/Dockerfile --build-arg SERVICE=examples/first_service.py --tag seats .
+# Run it with a volume, and with an access folder of `ropewalk access init` that user 1000 can read, or --no-access:
+#     docker run -v seats:/var/lib/ropewalk -v ./acc/node:/acc:ro -p 8080:8080 seats first_service:seats --access /acc
 # SERVICE may be a folder. REQUIREMENTS then names a file in it that lists the service's own packages.
 
 # This stage has a C compiler, which the final image doesn't need.
@@ -24,4 +26,8 @@ ARG REQUIREMENTS
 RUN if [ -n "${REQUIREMENTS}" ]; then pip install --no-cache-dir --requirement "${REQUIREMENTS}"; fi \
     && useradd --create-home --uid 1000 ropewalk && install --directory --owner ropewalk /var/lib/ropewalk
 USER 1000
+# Without --engine, the data goes into the working directory.
+ENV PYTHONPATH=/srv/service
+WORKDIR /var/lib/ropewalk
+VOLUME /var/lib/ropewalk
 ENTRYPOINT ["ropewalk", "serve", "--host", "0.0.0.0"]

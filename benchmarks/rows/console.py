@@ -71,7 +71,7 @@ def run(setting: Setting) -> Result:
 
 @contextmanager
 def _serving(*services: str) -> Iterator[_Server]:
-    command = [sys.executable, "-m", "ropewalk", "serve", *services, "--port", "0", "--json"]
+    command = [sys.executable, "-m", "ropewalk", "serve", *services, "--engine", "memory:", "--port", "0", "--json"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, cwd=_ROOT) as process:
         try:
             said = process.stdout.readline() if process.stdout else b""

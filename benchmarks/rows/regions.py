@@ -256,7 +256,7 @@ class Regions:
         address = self._network.addresses[host]
         engine = node_engine(self._servers, host, self._folder / f"node-{host}")
         command = [sys.executable, "-m", "ropewalk", *self._words, "--engine", engine, "--json"]
-        command += ["--host", address, "--port", str(_PORT), "--region", _REGIONS[host]]
+        command += ["--host", address, "--no-access", "--port", str(_PORT), "--region", _REGIONS[host]]
         process = subprocess.Popen(command, stdout=subprocess.PIPE, cwd=ROOT, preexec_fn=self._network.entering(host))
         self._stack.enter_context(process)
         self._stack.callback(process.kill)

@@ -48,15 +48,9 @@ extraVolumeMounts: []
 # Before you go from 5 to 3, see "Remove a machine" in docs/guides/runbook.md.
 nodes: 3
 
-# true: access control on port 443, and TLS with a login for NATS. It needs the two Secrets below. Use it in production.
-# false: anybody may do anything, on port 80.
-# auto: true if a Secret is named below. Otherwise an upgrade keeps what runs, and an installation is secured if one of
-# the two Secrets exists. `helm template` can't see the cluster, so there it means true.
-# A cluster that is open with auto says so in /health and `ropewalk status`, until you choose true or false.
-access: auto
-
-# true: refuse an installation or upgrade that would be open, or whose Secrets don't exist yet.
-requireSecrets: false
+# true: access control on port 443, and TLS with a login for NATS. The pods wait for the two Secrets below.
+# false: anybody who reaches port 80 or the NATS servers may read and change all data.
+access: true
 
 # The Secrets with the nodes' access folder and with the certificate of NATS; empty for RELEASE-access and RELEASE-nats.
 # Create them before the installation. For the release `seats` with three nodes:

@@ -1,6 +1,6 @@
 """An acceptor of a listener's connections, which takes all that are waiting in one turn of the event loop.
 
-uvloop accepts one connection a turn, and a log record takes about ten turns. If each request came on a new
+The loop accepts one connection a turn, and a log record takes about ten turns. If each request came on a new
 connection, a record would hold about ten requests, however many were waiting.
 
 Near its connection limit, a server gets one connection a turn. Each is then read before the next can evict it, and a
@@ -44,13 +44,15 @@ class Acceptor:
 
     async def start(self) -> None:
         """Begin to accept connections."""
-        # asyncio's own loops accept all that are waiting.
-        is_uvloop = not isinstance(self._loop, asyncio.BaseEventLoop)
-        protocol = self._accept_others if is_uvloop else self._protocol
+        # asyncio's own loops accept as many in a turn as the backlog that they were given, with or without room.
+        backlog = 1 if isinstance(self._loop, asyncio.BaseEventLoop) else BACKLOG
         if self._listener.family in (socket.AF_INET, socket.AF_INET6):
-            self._server = await self._loop.create_server(protocol, sock=self._listener, backlog=BACKLOG)
+            self._server = await self._loop.create_server(self._accept_others, sock=self._listener, backlog=backlog)
         else:
-            self._server = await self._loop.create_unix_server(protocol, sock=self._listener, backlog=BACKLOG)
+            self._server = await self._loop.create_unix_server(
+                self._accept_others, sock=self._listener, backlog=backlog
+            )
+        self._listener.listen(BACKLOG)
 
     async def close(self) -> None:
         """Close the listener, and wait until the accepted connections have been read once."""

@@ -8,6 +8,18 @@ import errno
 import socket
 
 from ropewalk.errors import Rejected
+from ropewalk.net.urls import is_local_host
+
+
+def check_exposure(host: str, *, is_decided: bool) -> None:
+    """Raise Rejected if other machines could reach `host`, and nobody has chosen or declined access control."""
+    if not is_decided and not is_local_host(host):
+        raise Rejected(
+            f"On {host or 'all addresses'}, other machines could read and change all data. To secure it, run "
+            "`ropewalk access init acc --host NAME` with this machine's name, and add `--access acc/node`. "
+            "To serve everybody who reaches the port, add --no-access. "
+            "In Python, pass `access=` or `no_access=True`."
+        )
 
 
 def open_listener(host: str, port: int, *, is_shared: bool = False) -> socket.socket:

@@ -19,12 +19,13 @@ from ropewalk.core.chain import START
 from ropewalk.core.mailbox import MailCounts
 from ropewalk.core.partitioning import log_name
 from ropewalk.core.placement import Roster
-from ropewalk.errors import Damaged, RopewalkError
+from ropewalk.errors import Damaged, Rejected, RopewalkError
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.service import Service
 from ropewalk.storage.engine import InspectableEngine
 from ropewalk.storage.read_levels import STRONG
 from ropewalk.storage.roster import replica_folder
+from ropewalk.storage.sqlite import partitions_in
 from ropewalk.storage.start_stamps import lost_services, missed_starts, older_among
 
 LOG = logging.getLogger("ropewalk")
@@ -56,6 +57,18 @@ def check_folder(folder: Path, services: Sequence[Service]) -> None:
             _refuse(problem, "go on without the later writes")
         elif any(count for (name, _), count in missed.items() if name in names):
             LOG.warning("The data of %s is a copy from before its last start in %s.", service.name, folder)
+
+
+def check_names(folder: Path, services: Sequence[Service]) -> None:
+    """Raise Rejected if a folder has data, but none of these services: one of them may have been renamed."""
+    stored = {name for name, _ in partitions_in(folder)}
+    served = {each.name for service in services for each in service.together()}
+    if stored and stored.isdisjoint(served) and lost_services(folder).isdisjoint(served):
+        raise Rejected(
+            f"{folder} has the data of {', '.join(sorted(stored))}, and {services[0].name} would start empty beside "
+            "it. If you have renamed it, restore its name, since the data is stored under that. For a new app or "
+            "service, use another folder, or serve both together once."
+        )
 
 
 async def check_shared_logs(engine: InspectableEngine, services: Sequence[Service], roster: Roster) -> None:

@@ -92,7 +92,7 @@ def make_again(origin: Origin) -> Service | str:
     if not isinstance(service, Service) or any(not hasattr(module, each) for each in origin.defined):
         return f"{origin.module} does something, such as opening a file, before all of {origin.name} is defined."
     if origin.site and (at_site := AT_SITE.of(service)) is not None:
-        return at_site(origin.site, peers=origin.peers, secret=None)
+        return at_site(origin.site, peers=origin.peers, secret=None, no_access=True)
     return service
 
 

@@ -56,9 +56,12 @@ class Worker:
         barrier: Callable[[Stage], Awaitable[None]],
         homes: Mapping[str, int],
         logs: Mapping[str, int] = {},
+        is_secured: bool = False,
     ) -> None:
         self.number, self.count = number, count
         self.rpc, self.barrier, self.homes = rpc, barrier, homes
+        self.is_secured = is_secured
+        """Whether the node's data is marked as secured, which the supervisor has read."""
         self.logs = logs
         """Each service's number of logs when the node started, with those of online splits."""
         self._offsets: dict[str, int] = {}

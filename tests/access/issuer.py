@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
@@ -19,6 +20,8 @@ class Issuer:
         self.keys = {"first": new_key()}
 
     def settings(self, more: str = "") -> str:
+        if not re.search(r"^(roles =|\[oidc\.roles)", more, re.MULTILINE):
+            more = f'roles = "same"\n{more}'
         return f'[oidc]\nissuer = "{self.url}"\naudience = "ropewalk"\n{more}\n'
 
     def claims(self, **claims: object) -> dict[str, object]:

@@ -33,6 +33,7 @@ def test_init_writes_private_files_and_the_edge_gets_no_data_key(tmp_path) -> No
         ("access.toml", 'webhook_networks = ["10.0.0.1/8"]', "host bits"),
         ("access.toml", '[oidc]\nissuer = "https://id.example"', "audience"),
         ("access.toml", '[oidc]\nissuer = "http://id.example"\naudience = "a"', "needs https"),
+        ("access.toml", '[oidc]\nissuer = "https://id.example"\naudience = "a"', "Missing `roles`"),
         ("group.key", "short", "hexadecimal"),
         ("data.key", "0" * 128, "one line"),
     ],

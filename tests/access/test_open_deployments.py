@@ -1,4 +1,4 @@
-"""A deployment that is open without anybody's choice starts, and needs attention."""
+"""A node that gossips beyond loopback without a key needs attention."""
 
 import asyncio
 from types import SimpleNamespace
@@ -6,7 +6,6 @@ from types import SimpleNamespace
 import pytest
 
 from ropewalk import open_node
-from ropewalk.access.service import check_marks
 from ropewalk.host.ports import claim_ports
 from ropewalk.replication.caches.group import Group
 from ropewalk.storage.memory import MemoryEngine
@@ -21,7 +20,8 @@ def problems(node):
 def test_gossip_beyond_loopback_needs_a_key(monkeypatch, is_loopback, key):
     address = SimpleNamespace(is_loopback=is_loopback, is_unspecified=False)
     monkeypatch.setattr("ropewalk.net.gossip.udp.ip_address", lambda _: address)
-    monkeypatch.setenv("ROPEWALK_GOSSIP_KEY", key)
+    if key:
+        monkeypatch.setenv("ROPEWALK_GOSSIP_KEY", key)
 
     async def main():
         async with open_node(town(1), MemoryEngine(), check=False) as node:
@@ -30,15 +30,3 @@ def test_gossip_beyond_loopback_needs_a_key(monkeypatch, is_loopback, key):
                 return problems(node)
 
     assert ("gossips without a key" in asyncio.run(main())) == (not is_loopback and not key)
-
-
-@pytest.mark.parametrize("no_access", [False, True])
-def test_an_open_helm_release_needs_a_choice(monkeypatch, no_access):
-    monkeypatch.setenv("ROPEWALK_HELM_ACCESS", "auto")
-
-    async def main():
-        async with open_node(town(1), engine := MemoryEngine(), check=False) as node:
-            await check_marks(node, engine, no_access=no_access)
-            return problems(node)
-
-    assert ("without access control" in asyncio.run(main())) != no_access

@@ -95,7 +95,7 @@ async def test_refused_tokens_hinder_nobody_at_their_address_and_each_cause_is_l
 
 @pytest.mark.parametrize(
     ("limit", "removal"),
-    [('roles = { staff = ["viewer"] }', 'roles = "same"'), ('only_claims.bank = "org"', 'only_claims.bank = "*"')],
+    [('only_claims.bank = "org"', 'only_claims.bank = "*"')],
 )
 async def test_only_an_explicit_setting_removes_a_limit(tmp_path, limit: str, removal: str) -> None:
     async with open_issuer() as issuer, secured(SERVICE, access_folder(tmp_path, issuer.settings(limit))) as node:
@@ -111,7 +111,7 @@ async def test_only_an_explicit_setting_removes_a_limit(tmp_path, limit: str, re
 
 @pytest.mark.parametrize(
     ("setting", "roles"),
-    [("", []), ('roles = "same"', []), ('roles = { subscriber = ["subscriber"] }', ["subscriber"])],
+    [('roles = "same"', []), ('roles = { subscriber = ["subscriber"] }', ["subscriber"])],
 )
 async def test_only_a_mapping_gives_a_token_the_role_that_reads_events(tmp_path, setting: str, roles: list) -> None:
     async with open_issuer() as issuer, secured(SERVICE, access_folder(tmp_path, issuer.settings(setting))) as node:
@@ -158,7 +158,7 @@ async def test_a_token_of_a_real_provider_is_accepted(tmp_path) -> None:
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as provider:
         try:
             url = next(line.strip() for line in provider.stdout if line.startswith("http://"))
-            folder = access_folder(tmp_path, f'[oidc]\nissuer = "{url}"\naudience = "ropewalk"')
+            folder = access_folder(tmp_path, f'[oidc]\nissuer = "{url}"\naudience = "ropewalk"\nroles = "same"')
             async with secured(SERVICE, folder) as node:
                 form = {"grant_type": "client_credentials", "scope": "system/*.rs"}
                 token = (await node.http.post(f"{url}/token", data=form, auth=("lab", "secret"))).json()

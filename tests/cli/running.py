@@ -34,7 +34,7 @@ class Running(NamedTuple):
 @contextmanager
 def running(*words: str, environment: Mapping[str, str] | None = None, folder: Path = ROOT) -> Iterator[Running]:
     """`ropewalk WORDS --json --port 0`, from when it answers requests."""
-    words = (*words, "--json", "--port", "0")
+    words = (*_in_memory(words), "--json", "--port", "0")
     with _started(words, folder) if environment is None else _started_anew(words, folder, environment) as process:
         try:
             assert process.stdout is not None
@@ -43,6 +43,12 @@ def running(*words: str, environment: Mapping[str, str] | None = None, folder: P
             yield Running(process, json.loads(line))
         finally:
             process.kill()
+
+
+def _in_memory(words: tuple[str, ...]) -> tuple[str, ...]:
+    """Keep `serve` from storing its data in the repository, unless the test says where it goes."""
+    has_place = any(str(each).startswith(("--engine", "--nodes")) for each in words)
+    return (*words, "--engine", "memory:") if words[:1] == ("serve",) and not has_place else words
 
 
 def _started(words: tuple[str, ...], folder: Path) -> Forked:
@@ -81,7 +87,7 @@ def ropewalk(*words: str, given: str = "") -> "subprocess.CompletedProcess[str]"
     with open(ours, "w") as pipe:
         pipe.write(given)
     with open(theirs) as stdin, TemporaryFile("w+") as stdout, TemporaryFile("w+") as stderr:
-        with Forked(words, ROOT, [file.fileno() for file in (stdin, stdout, stderr)]) as command:
+        with Forked(_in_memory(words), ROOT, [file.fileno() for file in (stdin, stdout, stderr)]) as command:
             try:
                 code = command.wait(timeout=60)
             finally:

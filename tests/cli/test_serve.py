@@ -16,7 +16,6 @@ from opentelemetry.proto.logs.v1.logs_pb2 import LogsData
 from opentelemetry.proto.metrics.v1.metrics_pb2 import MetricsData
 from opentelemetry.proto.trace.v1.trace_pb2 import Status, TracesData
 
-from ropewalk.cli.launch.foreground import left_open
 from ropewalk.cli.main import main
 from tests import patient_httpx as httpx
 from tests.cli.running import ROOT, ropewalk, running
@@ -139,23 +138,33 @@ def test_a_start_tells_a_folder_that_is_new_from_one_that_goes_on(tmp_path: Path
     assert lines("memory:") == ("memory: (lost on exit)", told)
 
 
-def test_a_start_that_others_can_reach_says_what_it_leaves_open() -> None:
-    for host, told in (("127.0.0.1", False), ("0.0.0.0", True)):
-        command = [sys.executable, "-m", "ropewalk", "serve", SERVICE, "--host", host, "--port", "0", "--json"]
-        with subprocess.Popen(
-            command, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
-        ) as serving:
-            assert serving.stdout is not None
-            url = json.loads(serving.stdout.readline())["url"]
-            serving.terminate()
-            _, errors = serving.communicate()
-        assert errors.count("\n") == told
-        assert ("no login or encryption" in errors) == told
-        assert (url.removeprefix("http://") in errors) == told
-    assert "HTTP on 10.0.0.1:80 and cards on 10.0.0.1:8583." in left_open(
-        "http://10.0.0.1:80", {"cards": "10.0.0.1:8583"}
-    )
-    assert not left_open("http://[::1]:80", {})
+@pytest.mark.parametrize(
+    "command",
+    [f"serve {SERVICE}", f"serve {SERVICE} --nodes 3", "up coordination", "edge URL", "proxy URL", "route URL"],
+)
+def test_a_start_that_others_could_reach_is_refused_before_it_stores_anything(
+    command: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    done = CliRunner().invoke(main, [*command.split(), "--host", "0.0.0.0", "--port", "0"])
+    assert (done.exit_code, "ropewalk access init" in done.output, "--no-access" in done.output) == (1, True, True)
+    assert not [*tmp_path.iterdir()]
+
+
+def test_data_is_kept_without_an_engine_in_whichever_order_the_services_are_named(tmp_path: Path) -> None:
+    names = [SERVICE, "tests.coordination.rooms:ROOMS"]
+    for total, order in ((3, names), (6, names[::-1])):
+        command = [sys.executable, "-m", "ropewalk", "serve", *order, "--port", "0", "--json"]
+        environment = os.environ | {"PYTHONPATH": str(ROOT)}
+        with subprocess.Popen(command, cwd=tmp_path, env=environment, stdout=subprocess.PIPE) as serving:
+            try:
+                assert serving.stdout is not None
+                node = json.loads(serving.stdout.readline())["url"].rpartition("/")[0]
+                done = httpx.post(f"{node}/counters/commands/Add", json={"counter": "a", "amount": 3})
+            finally:
+                serving.kill()
+        assert done.json()["reply"] == total
+    assert [each.name for each in tmp_path.iterdir()] == ["counters-data"]
 
 
 def test_the_time_that_idle_connections_are_kept_is_an_option() -> None:
@@ -237,7 +246,7 @@ def test_the_line_for_programs_is_json_and_nothing_else() -> None:
     ("service", "console"), [("tests.cli.served:CONSOLED", ""), (SERVICE, "off")], ids=["own path", "off"]
 )
 def test_a_start_tells_no_address_of_a_console_that_is_not_there(service: str, console: str) -> None:
-    command = [sys.executable, "-m", "ropewalk", "serve", service, "--port", "0"]
+    command = [sys.executable, "-m", "ropewalk", "serve", service, "--port", "0", "--engine", "memory:"]
     environment = {**os.environ, "ROPEWALK_CONSOLE": console}
     with subprocess.Popen(command, cwd=ROOT, env=environment, stdout=subprocess.PIPE, text=True) as serving:
         assert serving.stdout is not None

@@ -1,6 +1,6 @@
 """The chart is installed and upgraded on a real API server, in namespaces that enforce Pod Security `restricted`.
 
-The Helm commands of 0.2.0 give an open cluster and those of 0.3.0 a secured one. An upgrade changes neither.
+A release is secured unless its values say otherwise, and an upgrade never opens it.
 """
 
 import json
@@ -63,13 +63,12 @@ def namespace(server, monkeypatch):
 @pytest.mark.parametrize(
     ("objects", "values", "is_secured"),
     [
-        pytest.param(set(), "", False, id="the installation of 0.2.0"),
+        pytest.param(set(), "", True, id="no Secrets yet"),
         pytest.param(set(), "access=false", False, id="open by choice"),
-        pytest.param(SECRETS, "", True, id="the installation of 0.3.0"),
+        pytest.param(SECRETS, "", True, id="both Secrets"),
         pytest.param({"seats-nats"}, "", True, id="a forgotten Secret"),
-        pytest.param(SECRETS, "requireSecrets=true", True, id="required Secrets"),
         pytest.param(set(), "accessSecret=later", True, id="a named Secret"),
-        pytest.param(OPEN | RUNNING | SECRETS, "", False, id="an upgrade from 0.2.0"),
+        pytest.param(OPEN | RUNNING | SECRETS, "access=false", False, id="an open upgrade"),
         pytest.param(SECURED | RUNNING, "", True, id="an upgrade from 0.3.0 whose Secrets are lost"),
         pytest.param(OPEN | SECRETS, "access=true", True, id="the switch of a stopped cluster"),
     ],
@@ -79,7 +78,7 @@ def test_a_release_is_wholly_open_or_wholly_secured(namespace, objects, values, 
     secured = ["--access=", "secretName", "port: 443", "HTTPS", "https", "tls_cert=", "verify_and_map", "nats-tls"]
     open_ = ["port: 80\n", "scheme: HTTP ", "http: 8222", "monitor=127.0.0.1:8222\n"]
     assert [each for each in secured + open_ if each in made] == (secured if is_secured else open_)
-    assert ("ROPEWALK_HELM_ACCESS" in made) == (not is_secured and not values)
+    assert ("--no-access" in made) != is_secured
 
 
 @pytest.mark.parametrize(
@@ -87,9 +86,8 @@ def test_a_release_is_wholly_open_or_wholly_secured(namespace, objects, values, 
     [
         (OPEN | RUNNING, "access=true", "kubectl delete statefulset seats"),
         (SECURED, "access=false", "release that is secured"),
-        (set(), "requireSecrets=true", "has no Secret seats-access"),
-        (OPEN | RUNNING | SECRETS, "requireSecrets=true", "would have no access control"),
-        (set(), "access=flase", "true, false or auto"),
+        (OPEN | RUNNING | SECRETS, "", "To keep it so, set access=false"),
+        (set(), "access=auto", "true or false"),
         (set(), "archive=/var/lib/ropewalk/archive", "that all pods share"),
         (set(), "archiveKeep=7d", "needs archive"),
         (set(), "antiAffinity=soft", "required or preferred"),
@@ -103,7 +101,9 @@ def test_a_switch_that_would_break_or_open_the_cluster_is_refused(namespace, obj
 def test_the_reused_values_of_0_2_0_give_a_valid_pod(namespace) -> None:
     first = {"image", "service", "nodes", "natsImage", "storage", "storageClass", "resources", "natsResources"}
     later = {*re.findall(r"^(\w+):", (CHART / "values.yaml").read_text(), re.MULTILINE)} - first
-    reused = namespace.apply(OPEN | RUNNING, ",".join(f"{name}=null" for name in later))
+    reused = namespace.apply(
+        OPEN | RUNNING, ",".join(f"{name}=null" for name in later - {"access"}) + ",access=false"
+    )
     assert '[sleep, "10"]' in reused
     assert "requiredDuringScheduling" in reused
     namespace.create("pods", "seats-0", spec=namespace.pod()).raise_for_status()

@@ -10,15 +10,15 @@ from click.testing import CliRunner
 
 from ropewalk import App, open_node
 from ropewalk.cli.launch.foreground import node_options_of
-from ropewalk.cli.launch.serve import serve_options
+from ropewalk.cli.launch.serve import serve, serve_options
 from ropewalk.errors import Rejected
 from ropewalk.runtime.cluster import Placement
 from ropewalk.runtime.retention import keep_request_ids
-from ropewalk.startup import options
 from ropewalk.startup.nodes import configured_engine
 from ropewalk.startup.options import OPTIONS, resolve_options
-from tests import patient_httpx as httpx
+from ropewalk.startup.variables import with_variables
 from tests.startup.shop import shop
+from tests.waiting import until_sync
 from tools.reference.configuration import configuration_page
 
 
@@ -96,25 +96,55 @@ def test_ephemeral_extends_a_url_that_does_not_contradict_it():
         configured_engine("postgres://db/a?ephemeral=off", resolved)
 
 
-@pytest.mark.anyio
-async def test_an_embedded_app_ignores_the_variables_and_warns_once_of_each(monkeypatch, caplog):
-    keywords = {
-        "ROPEWALK_ACCESS": "access",
-        "ROPEWALK_LINK": "link",
-        "ROPEWALK_MIRROR": "mirror",
-        "ROPEWALK_LIVENESS_TIMEOUT": "liveness_timeout_s",
-    }
-    options._warn_once.cache_clear()
-    for variable in keywords:
-        monkeypatch.setenv(variable, "password")
-    with App("a").open("memory:", no_access=True, link={}, mirror={}, liveness_timeout_s=0):
-        assert "is set" not in caplog.text
-    copy = shop()
-    for _ in range(2):
-        async with (
-            copy.app.lifespan("memory:")(None),
-            httpx.AsyncClient(transport=httpx.ASGITransport(copy.api())) as client,
-        ):
-            assert (await client.post("http://shop/commands/sell", json={"id": "a"})).status_code == 200
-    assert re.findall(r"(\w+) is set.* `(\w+)=`", caplog.text) == [*keywords.items()]
-    assert "password" not in caplog.text
+def test_an_embedded_app_reads_the_variables_unless_it_has_the_keywords(monkeypatch):
+    for name, text in {
+        "ACCESS": "acc/node",
+        "MIRROR": "sqlite:a.db\nshop=sqlite:b.db",
+        "LIVENESS_TIMEOUT": "60",
+        "LEAD_ON_TRAFFIC": "true",
+        "ALERT_ON": "copy, access",
+        "CHECK_ROWS": "sample",
+        "LINK": "",
+    }.items():
+        monkeypatch.setenv(f"ROPEWALK_{name}", text)
+    read = {"liveness_timeout_s": 60, "lead_on_traffic": True, "alert_on": ("copy", "access"), "check_rows": "sample"}
+    mirrors = (("", "sqlite:a.db"), ("shop", "sqlite:b.db"))
+    assert with_variables({}, is_throwaway=False) == read | {"access": "acc/node", "mirror": mirrors}
+    given = {"no_access": True, "liveness_timeout_s": 0}
+    assert with_variables(given, is_throwaway=True) == read | given
+    monkeypatch.setenv("ROPEWALK_LIVENESS_TIMEOUT", "soon")
+    with pytest.raises(Rejected, match="ROPEWALK_LIVENESS_TIMEOUT"):
+        App("a").open("memory:")
+
+
+def test_an_embedded_app_fills_the_mirror_of_its_variable(monkeypatch, tmp_path):
+    monkeypatch.setenv("ROPEWALK_MIRROR", f"sqlite:{tmp_path}/mirror.db")
+    with shop().app.open(f"sqlite:{tmp_path}/data"):
+        until_sync((tmp_path / "mirror.db").exists)
+
+
+def test_an_empty_access_variable_is_refused_unless_access_control_is_declined(monkeypatch):
+    monkeypatch.setenv("ROPEWALK_ACCESS", "")
+    with pytest.raises(Rejected, match="ROPEWALK_ACCESS is set, but empty"):
+        App("a").open("memory:")
+    with pytest.raises(click.ClickException, match="ROPEWALK_ACCESS is set, but empty"):
+        serve.make_context("serve", ["shop:app"])
+    assert serve.make_context("serve", ["shop:app", "--no-access"]).params["access"] == ""
+
+
+def test_a_port_beyond_loopback_needs_a_decision_on_access(tmp_path):
+    with pytest.raises(Rejected, match="no_access=True"), App("a").open(f"sqlite:{tmp_path}/data", port=1, host="::"):
+        pass
+    assert not [*tmp_path.iterdir()]
+
+
+def test_a_renamed_app_is_refused_beside_its_data_until_both_have_run_together(tmp_path):
+    engine = f"sqlite:{tmp_path}"
+    with App("shop").open(engine):
+        pass
+    with pytest.raises(Rejected, match="has the data of shop"), App("store").open(engine):
+        pass
+    with App("store").open(engine, together=[App("shop")]):
+        pass
+    with App("store").open(engine) as node:
+        assert node.name == "store"

@@ -24,8 +24,8 @@ ropewalk serve shop:app --engine sqlite:data --archive backups --liveness-timeou
 app.lifespan("sqlite:data", archive="backups", liveness_timeout_s=60, telemetry=True)
 ```
 
-On the command line, a flag overrides its variable. **An embedded app ignores the variables in this table**, since the
-process is your program's. If one is set and you don't pass its keyword, the app logs a warning.
+The command line and embedded apps read the same variables. A flag or keyword overrides its variable. A start is
+refused if `ROPEWALK_ACCESS` is set but empty. An embedded app on `memory:` takes no link or mirror from a variable.
 """
 
 _ARGUMENTS: Final = """\
@@ -34,7 +34,7 @@ _ARGUMENTS: Final = """\
 ### `engine`
 
 Default: none in Python, where it is the required first argument. On the command line it is `--engine`, for which
-`ropewalk serve` defaults to `memory:`.
+`ropewalk serve` defaults to `sqlite:NAME-data`.
 
 The URL of the storage: `sqlite:FOLDER`, `postgresql://HOST/DATABASE`, `nats://HOST,HOST,HOST` or `memory:`.
 

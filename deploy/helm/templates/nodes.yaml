@@ -107,6 +107,8 @@ spec:
             {{- end }}
             {{- if $secured }}
             - --access=/etc/ropewalk/access
+            {{- else }}
+            - --no-access
             {{- end }}
             - --engine=nats://127.0.0.1,{{ include "servers" (dict "root" . "before" "" "behind" "") }}?folder=/var/lib/ropewalk/node&name=$(POD)&monitor={{ if $secured }}https://127.0.0.1:8222&tls_name=nats&tls_ca=/etc/ropewalk/nats/ca.pem&tls_cert=/etc/ropewalk/nats/tls.pem{{ else }}127.0.0.1:8222{{ end }}
             {{- if .Values.archive }}
@@ -130,10 +132,6 @@ spec:
             # The node checks its own liveness. A livenessProbe would kill it during a long command that is allowed.
             - name: ROPEWALK_LIVENESS_TIMEOUT
               value: {{ .Values.livenessTimeoutSeconds | default 0 | toString | quote }}
-            {{- if and (not $secured) (ne (toString .Values.access) "false") }}
-            # Nobody has chosen an open cluster, so the node lists that in /health.
-            - { name: ROPEWALK_HELM_ACCESS, value: auto }
-            {{- end }}
             {{- if .Values.regions }}
             {{- include "regionVariable" . | nindent 12 }}
             {{- end }}

@@ -33,8 +33,11 @@ class DatabaseOptions(NamedTuple):
     link: AppAddresses = ()
 
 
-def by_app(option: str, given: str | Mapping[str, str] | None, app: str) -> AppAddresses:
+def by_app(option: str, given: Any, app: str) -> AppAddresses:
     """Return the addresses in an argument of `App.open`. Raises Rejected, without quoting a password."""
+    if isinstance(given, tuple) and all(isinstance(each, tuple) for each in given):
+        # These are the lines of the option's variable.
+        return [(name or app, address) for name, address in given]
     pairs = [] if given is None else [*given.items()] if isinstance(given, Mapping) else [(app, given)]
     if not all(isinstance(text, str) for pair in pairs for text in pair):
         raise Rejected(f"`{option}` is a database's URL as a string, or a dict of them by the names of apps.")

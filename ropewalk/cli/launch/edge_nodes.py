@@ -10,7 +10,7 @@ import click
 import msgspec
 from rich.text import Text
 
-from ropewalk.cli.launch.foreground import ServeOptions, left_open, run_in_foreground
+from ropewalk.cli.launch.foreground import ServeOptions, run_in_foreground
 from ropewalk.cli.launch.processes import stop_signal
 from ropewalk.cli.launch.serve import access_option, listening
 from ropewalk.cli_toolkit.options import stacked
@@ -55,7 +55,16 @@ joining: Final = stacked(
 @listening
 @access_option
 def edge(
-    *, url: str, cache: str, host: str, port: int, idle_s: float, public_url: str, access: str, as_json: bool
+    *,
+    url: str,
+    cache: str,
+    host: str,
+    port: int,
+    idle_s: float,
+    public_url: str,
+    access: str,
+    as_json: bool,
+    **_: object,
 ) -> None:
     """Run an edge node of a service, until Ctrl-C.
 
@@ -71,7 +80,9 @@ def edge(
 @click.argument("url", metavar="URL")
 @listening
 @access_option
-def proxy(*, url: str, host: str, port: int, idle_s: float, public_url: str, access: str, as_json: bool) -> None:
+def proxy(
+    *, url: str, host: str, port: int, idle_s: float, public_url: str, access: str, as_json: bool, **_: object
+) -> None:
     """Give all edge nodes of a service one address, until Ctrl-C.
 
     URL is that of the service or of one of its edge nodes. Edge nodes may come and go. If one fails, its requests are
@@ -84,7 +95,7 @@ def proxy(*, url: str, host: str, port: int, idle_s: float, public_url: str, acc
         opened = open_proxy(
             url, host=host, port=port, bounds=ConnectionBounds(idle_s=idle_s), public_url=public_url, access=folder
         )
-        await serve_edge(opened, EdgeStarted("started", "proxy", "", url), as_json=as_json, is_guarded=bool(access))
+        await serve_edge(opened, EdgeStarted("started", "proxy", "", url), as_json=as_json)
 
     run_in_foreground("proxy", serve())
 
@@ -107,16 +118,12 @@ def run_edge(join: str, place: ServeOptions, *, cache: str, as_json: bool) -> No
                 public_url=place.public_url,
                 access=access,
             )
-            await serve_edge(
-                running, EdgeStarted("started", "edge", "", join), as_json=as_json, is_guarded=access is not None
-            )
+            await serve_edge(running, EdgeStarted("started", "edge", "", join), as_json=as_json)
 
     run_in_foreground("edge", serve())
 
 
-async def serve_edge(
-    opened: AbstractAsyncContextManager[str], started: EdgeStarted, *, as_json: bool, is_guarded: bool = False
-) -> None:
+async def serve_edge(opened: AbstractAsyncContextManager[str], started: EdgeStarted, *, as_json: bool) -> None:
     """Run an edge node or proxy until a stop signal, and print where it listens."""
     stopped = stop_signal()
     raise_open_files()
@@ -130,8 +137,6 @@ async def serve_edge(
                 Text.assemble((started.role, "bold"), " is up on ", (url, "cyan"), f", for {started.joined}")
             )
             console.print("Ctrl-C stops it", style="dim")
-        if not is_guarded and (warning := left_open(url, {})):
-            say(warning, err=True)
         await stopped.wait()
         if not as_json:
             say("Stopping: answering accepted requests.")

@@ -15,10 +15,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Coro
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from datetime import timedelta
 from functools import partial
-from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, Final, cast
-from urllib.parse import urlsplit
 
 import msgspec
 from rich.text import Text
@@ -27,7 +25,7 @@ from ropewalk.access.service import node_folder
 from ropewalk.app.node.optimistic.setup import takes_connections, why_ineffective, with_attempts
 from ropewalk.app.node.router.node_server import serving_with_links
 from ropewalk.cli.launch.processes import stop_signal
-from ropewalk.cli.launch.workers import Supervisor, check_workers
+from ropewalk.cli.launch.workers import StoredData, Supervisor, check_workers
 from ropewalk.cli_toolkit.terminal import open_console, reporting, say
 from ropewalk.console.access import console_link
 from ropewalk.console.application import CONSOLE_VARIABLE, console_on, has_console
@@ -76,7 +74,7 @@ class ServeOptions(msgspec.Struct, frozen=True):
     Idle connections stay open for `idle_s` seconds. `region` is shown by `ropewalk status` and the console. Links
     begin with `public_url`, if it is given. `access` is the access folder, or empty without access control.
     `placement` applies in a cluster, with `region` as its region. `workers` is the number of processes.
-    `no_access` serves data that is marked as secured without access control.
+    `no_access` serves everybody, even beyond loopback, or with data that is marked as secured.
     A process whose event loop is blocked for `liveness_timeout_s` exits, unless that is 0.
     `archive` is a folder or an S3 URL that gets all changes, and keeps them for `archive_keep`.
     `cache_mb` is the size of each worker's cache of stored data, or None for the default.
@@ -249,14 +247,17 @@ def _run_workers(
             node_folder(place.access)
     name, known = _name_of(services), _stored_services(place)
 
-    def check() -> Mapping[str, ServiceSize]:
+    def check() -> StoredData:
         """Open the whole node: no worker sees enough of it to notice a lost log, or to start a new service."""
         sizes: dict[str, ServiceSize] = {}
+        is_secured = False
 
         async def open_once() -> None:
+            nonlocal is_secured
             async with _opened(services, msgspec.structs.replace(place, check=False), works=False) as (nodes, _):
                 await prepare(nodes[services[0].name])
                 pending = list(nodes.values())
+                is_secured = pending[0].cluster.stored_access == "secured"
                 for node in pending:
                     sizes[node.name] = ServiceSize(node.service.partitions, node.homes, len(node.partitions))
                     pending += node.companions.values()
@@ -274,7 +275,7 @@ def _run_workers(
                 f"{more if all(map(can_grow, services)) else 'Use more partitions, or'} fewer workers.",
                 err=True,
             )
-        return sizes
+        return StoredData(sizes, is_secured)
 
     async def serve(number: int, there: ServeOptions) -> None:
         stopped, path = asyncio.Event(), supervisor.link_paths[number] if place.routers else None
@@ -382,6 +383,7 @@ async def _serving(
                 public_url=place.public_url,
                 link_path=link_path,
                 listens=listens,
+                no_access=place.no_access,
             )
         )
         first = nodes[services[0].name]
@@ -421,8 +423,6 @@ async def _report_until(
         say(b"\n".join(map(msgspec.json.encode, started)))
     else:
         _announce(started, url, data=partial(_data, known, is_in_memory=is_in_memory))
-    if not place.access and (warning := left_open(url, started[0].beside)):
-        say(warning, err=True)
     await stopped.wait()
     if not as_json:
         say(
@@ -444,18 +444,6 @@ def _stored_services(place: ServeOptions) -> Collection[str] | None:
 def _name_of(services: Sequence[Service]) -> str:
     """Return the name under which this process exports traces, logs and metrics."""
     return "+".join(service.name for service in services)
-
-
-def left_open(url: str, beside: Mapping[str, str]) -> str:
-    """Return a security warning if other machines can reach the service, else an empty string."""
-    parts = urlsplit(url)
-    if ip_address(parts.hostname or "").is_loopback:
-        return ""
-    ports = " and ".join([f"HTTP on {parts.netloc}", *(f"{name} on {address}" for name, address in beside.items())])
-    return (
-        f"Warning: other machines can reach {ports}. There is no login or encryption. Use --access, or put a "
-        "proxy that has both in front, and let a firewall admit only that."
-    )
 
 
 def _data(known: Collection[str] | None, service: str, *, is_in_memory: bool) -> str:

@@ -88,7 +88,7 @@ def placed_at(services: Sequence[Service], site: str, peers: Sequence[str]) -> l
     if len(services) > 1:
         raise click.UsageError("--site takes one service. Run each in a process of its own.")
     with reporting():
-        return [at_site(services[0], site, peers=peers)]
+        return [at_site(services[0], site, peers=peers, no_access=click.get_current_context().params["no_access"])]
 
 
 async def _run(

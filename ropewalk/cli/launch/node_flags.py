@@ -11,18 +11,29 @@ from typing import Any, Final, TypeVar
 import click
 from click.core import ParameterSource
 
-from ropewalk.app.assembly.databases import AppAddresses
 from ropewalk.app.assembly.hooks import LINK_OFF
 from ropewalk.cli_toolkit.options import Seconds, SecretText, as_region, stacked
+from ropewalk.cli_toolkit.terminal import reporting
 from ropewalk.errors import Rejected
 from ropewalk.startup.option_types import Databases, Duration, OneOf, Option, Period, Switch, WholeNumber, WordList
 from ropewalk.startup.options import OPTIONS
+from ropewalk.startup.variables import app_addresses, variable_of
 from ropewalk.storage.urls import is_shared
 
 F = TypeVar("F", bound=Callable[..., object])
 
 OF_ALL_COMMANDS: Final = [name for name, option in OPTIONS.items() if option.flag and option.commands == "all"]
 OF_SERVE: Final = [name for name, option in OPTIONS.items() if option.flag and option.commands == "serve"]
+
+
+class _VariableFlag(click.Option):
+    """A flag whose variable is read as an embedded app reads it."""
+
+    def resolve_envvar_value(self, ctx: click.Context) -> str | None:
+        option = next(each for each in OPTIONS.values() if each.variable == self.envvar)
+        # Flags that are given are parsed before those that are not.
+        with reporting():
+            return variable_of(option, no_access=ctx.params.get("no_access") is True) or None
 
 
 def node_flags(*names: str) -> Callable[[F], F]:
@@ -61,7 +72,11 @@ def _settings_of(name: str) -> dict[str, Any]:
     option = OPTIONS[name]
     settings: dict[str, Any] = {"help": option.description, "metavar": option.metavar}
     if option.variable:
-        settings |= {"envvar": option.variable, "help": f"{option.description} Or set {option.variable}."}
+        settings |= {
+            "cls": _VariableFlag,
+            "envvar": option.variable,
+            "help": f"{option.description} Or set {option.variable}.",
+        }
     if isinstance(option.values, Switch):
         return settings | {"is_flag": True}
     if option.default is not None:
@@ -93,7 +108,7 @@ def _python_value(option: Option, parsed: Any) -> object:
         case Period():
             return _period(parsed)
         case Databases():
-            return tuple(_app_addresses(parsed))
+            return app_addresses(parsed)
         case WordList():
             return tuple(" ".join(parsed).replace(",", " ").split())
         case _:
@@ -118,14 +133,9 @@ def _as_period(_: click.Context, __: click.Parameter, text: str) -> str:
     return text
 
 
-def _app_addresses(texts: tuple[str, ...]) -> AppAddresses:
-    """Parse values of the form [APP=]URL."""
-    return [(at[1], at[2]) if (at := re.fullmatch(r"([\w.-]+)=(.*)", text)) else ("", text) for text in texts]
-
-
 def _as_databases(_: click.Context, option: click.Parameter, texts: tuple[str, ...]) -> tuple[str, ...]:
     """Check addresses before `--nodes` or `--reload` start any process."""
-    for _app, address in _app_addresses(texts):
+    for _app, address in app_addresses(texts):
         from ropewalk.app.data_tools.sql.addresses import checked_address, checked_link
 
         if (option.name, address) == ("link", LINK_OFF):

@@ -1,7 +1,7 @@
 """`--nodes 3`: runs a service on several local nodes and NATS servers, and shows live status.
 
     FOLDER/ports.json            ports, reused at every start
-    FOLDER/nats.password         with --access, the servers' password, new at every start
+    FOLDER/nats.password         the servers' password, new at every start
     FOLDER/server-0/             a NATS server's streams and log
     FOLDER/node-0/, node-0.log   a node's snapshots and its log output
 
@@ -170,7 +170,7 @@ async def _run(
 ) -> None:
     stopped = stop_signal()
     async with (
-        _running_servers(folder, count, port, needs_login=access is not None) as (servers, ports),
+        _running_servers(folder, count, port) as (servers, ports),
         launch(folder, stopped, as_json=as_json, access=access) as launcher,
     ):
         # One after the other: the first leads everything until others are there to take their part.
@@ -185,14 +185,12 @@ async def _run(
 @asynccontextmanager
 async def engine_in(folder: Path, count: int) -> AsyncIterator[str]:
     """Run a folder's NATS servers for the duration of the block, and yield the first node's engine URL."""
-    async with _running_servers(folder, count, 0, needs_login=True) as (servers, _):
+    async with _running_servers(folder, count, 0) as (servers, _):
         yield node_engine(servers, 0, folder / node_name(0))
 
 
 @asynccontextmanager
-async def _running_servers(
-    folder: Path, count: int, port: int, *, needs_login: bool
-) -> "AsyncIterator[tuple[LocalServers, _Ports]]":
+async def _running_servers(folder: Path, count: int, port: int) -> "AsyncIterator[tuple[LocalServers, _Ports]]":
     # Imported here: its client is an extra.
     from ropewalk.storage.files import FolderLock
     from ropewalk.storage.nats.local_servers import LocalServers, Ports
@@ -201,7 +199,7 @@ async def _running_servers(
         lock = FolderLock(folder)
         stack.callback(lock.release)
         ports = _ports(folder, count, port)
-        servers = LocalServers(folder, [Ports(*each) for each in ports.servers], needs_login=needs_login)
+        servers = LocalServers(folder, [Ports(*each) for each in ports.servers], needs_login=True)
         stack.callback(servers.stop_all)
         await servers.start_all()
         yield servers, ports

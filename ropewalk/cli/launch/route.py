@@ -15,7 +15,15 @@ from ropewalk.cli.launch.serve import access_option, listening
 @listening
 @access_option
 def route(
-    *, urls: tuple[str, ...], host: str, port: int, idle_s: float, public_url: str, access: str, as_json: bool
+    *,
+    urls: tuple[str, ...],
+    host: str,
+    port: int,
+    idle_s: float,
+    public_url: str,
+    access: str,
+    as_json: bool,
+    **_: object,
 ) -> None:
     """Give the nodes of a cluster one address, and send each call of an app to its leader, until Ctrl-C.
 
@@ -24,4 +32,4 @@ def route(
     """
     opened = routing(urls, ServeOptions("", host, port, idle_s, public_url=public_url, access=access))
     started = EdgeStarted("started", "router", "", " ".join(urls))
-    run_in_foreground("router", serve_edge(opened, started, as_json=as_json, is_guarded=bool(access)))
+    run_in_foreground("router", serve_edge(opened, started, as_json=as_json))

@@ -115,6 +115,13 @@ class _Latch:
             loop.remove_reader(self._reading)
 
 
+class StoredData(msgspec.Struct, frozen=True):
+    """Each service's size, and whether the data is marked as secured. No single worker can read these."""
+
+    sizes: Mapping[str, ServiceSize]
+    is_secured: bool = False
+
+
 class Supervisor:
     """The parent of a node's workers. Each worker has a copy, through which it `joins` the others.
 
@@ -129,8 +136,8 @@ class Supervisor:
         self.has_started = False
         self.services, self._count, self._folder = services, count, folder.absolute()
         self._pid = os.getpid()
-        self._sizes: Mapping[str, ServiceSize] = {}
         self._generators: list[object] = []
+        self._stored = StoredData({})
         self._started, self._stopping = _Latch(), _Latch()
         self._stages = {stage: _Latch() for stage in Stage}
         self._ready = os.pipe()
@@ -140,7 +147,7 @@ class Supervisor:
         self,
         host: str,
         port: int,
-        check: Callable[[], Mapping[str, ServiceSize]],
+        check: Callable[[], StoredData],
         work: Callable[[int], None],
         before_forks: Callable[
             [Sequence[Service], Mapping[str, ServiceSize]], Sequence[Service]
@@ -148,7 +155,7 @@ class Supervisor:
     ) -> None:
         """Call `check` in a child process, and then `work` in each other, with its number, until a stop signal.
 
-        `check` returns each service's size, and `before_forks` the workers' services, which may share memory.
+        `check` describes the data, and `before_forks` returns the workers' services, which may share memory.
         Raises Exit if a process fails to start or to stop; it has said why.
         """
         with ExitStack() as stack:
@@ -163,7 +170,8 @@ class Supervisor:
             self._generators = random_generators()
             # Or each worker's first collection would copy the memory that they share.
             gc.freeze()
-            sizes = self._sizes = self._checked(check)
+            self._stored = self._checked(check)
+            sizes = self._stored.sizes
             self.services = [
                 adopting(each, sizes[each.name].partitions, sizes[each.name].logs)
                 for each in with_stored_companions(self.services, sizes)
@@ -202,8 +210,9 @@ class Supervisor:
                 self.services,
                 rpc=rpc,
                 barrier=self._barrier,
-                homes={name: each.homes for name, each in self._sizes.items()},
-                logs={name: each.logs for name, each in self._sizes.items()},
+                homes={name: each.homes for name, each in self._stored.sizes.items()},
+                logs={name: each.logs for name, each in self._stored.sizes.items()},
+                is_secured=self._stored.is_secured,
             )
 
     def leave_stages(self) -> None:
@@ -223,7 +232,7 @@ class Supervisor:
         # A recovery may take any time, but a worker that hangs must not keep the others from saving their state.
         await self._stages[stage].wait(DEADLINE_MAX_S if stage in (Stage.ANSWERED, Stage.IDLE) else None)
 
-    def _checked(self, check: Callable[[], Mapping[str, ServiceSize]]) -> Mapping[str, ServiceSize]:
+    def _checked(self, check: Callable[[], StoredData]) -> StoredData:
         reading, writing = os.pipe()
 
         def report() -> None:
@@ -239,7 +248,7 @@ class Supervisor:
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
         if code := os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]):
             raise click.exceptions.Exit(code if code > 0 else 128 - code)
-        return msgspec.json.decode(reported, type=dict[str, ServiceSize])
+        return msgspec.json.decode(reported, type=StoredData)
 
     def _supervise(self, work: Callable[[int], None]) -> bool:
         """Keep the workers running until a stop signal. Return False if one failed to start or to stop."""

@@ -22,6 +22,7 @@ from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import OutcomeUnknown, RopewalkError
 from ropewalk.http.authorization import RECEIVED, VERIFIED, WHO, WITHHELD
 from ropewalk.http.cross_site import BROWSER_HEADERS
+from ropewalk.http.host_check import HostCheck
 from ropewalk.http.protocol.request_cycle import INVALID_IN_VALUE
 from ropewalk.http.public_urls import BELOW
 from ropewalk.http.requests import deadline_s_of, priority_of
@@ -130,6 +131,7 @@ class DirectRoute(msgspec.Struct, eq=False):
     samples: Sampler | None
     error_response: Callable[[HttpRequest, Exception], Response]
     method: str = "POST"
+    hosts: HostCheck | None = None
 
 
 class Responder(Protocol):
@@ -189,6 +191,8 @@ class DirectTerms(msgspec.Struct, frozen=True):
 def terms_of(request: DirectRequest) -> DirectTerms:
     """Return a request's terms. Raises if they are invalid, or if only the application can check the credential."""
     admits, headers = request.route.admits, request.headers
+    if request.route.hosts is not None and request.route.hosts.problem(headers.items()):
+        raise PermissionError
     if admits is None and _DEADLINE not in headers and _PRIORITY not in headers:
         return DirectTerms({})
     http = HttpRequest(scope := request.scope())

@@ -74,12 +74,14 @@ async def gossiping(
     key: str = "",
     other_keys: Sequence[str] = (),
     period_s: float = PERIOD_S,
+    no_access: bool = False,
 ) -> AsyncIterator["Members"]:
     """Join a gossip group until the block ends.
 
     `join` lists other members as HOST:PORT. `url`, `services` and `version` are published to all. `advertise` is the
     HOST or HOST:PORT at which others reach this member, if it is not `host`. Members with different values of `key`
     ignore each other; `other_keys` are accepted too, for key rotation. Every member needs the same `period_s`.
+    A `host` beyond loopback needs a `key`, or `no_access`.
 
     Raises Rejected if it can't listen there, or an argument is invalid.
     """
@@ -91,6 +93,11 @@ async def gossiping(
             own_host, own_port = await _advertised(advertise, own_port)
         own = checked(Member(name, now_ns() // _INCARNATION_NS, own_host, own_port, url, tuple(services), version))
         is_local = all(ip_address(each).is_loopback for each in (own.host, listener.getsockname()[0]))
+        if not (key or no_access or ip_address(listener.getsockname()[0]).is_loopback):
+            raise Rejected(
+                f"On {host}, other machines could join {name}'s gossip and send false data. Give all members one "
+                "random `key`. To trust the network, pass `no_access=True`."
+            )
         if not key and not is_local:
             LOG.warning(
                 "%s gossips without a key. Anyone who can reach port %d can join and send false data. "

@@ -33,6 +33,7 @@ from ropewalk.core.attention import Finding
 from ropewalk.core.codec import checksum
 from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.host.retry_loops import schedule
+from ropewalk.host.secret_variables import secret_in
 from ropewalk.host.tasks import background_tasks
 from ropewalk.http.clients.transport import check_url
 from ropewalk.http.endpoints import CallOptions, Endpoint
@@ -229,6 +230,8 @@ class Group:
             key=key,
             other_keys=other_keys,
             period_s=PERIOD_S,
+            # It listens where its HTTP server does, which has needed that decision.
+            no_access=True,
         ) as members:
             self._members = members
             with self._following_keys(members):
@@ -240,7 +243,7 @@ class Group:
 
     def _keys(self) -> list[str]:
         if self.access is None:
-            return [os.environ.get(_KEY, "")]
+            return [secret_in(_KEY)]
         return [key.hex() for key in self.access.derived_keys("gossip")]
 
     @contextmanager

@@ -4,7 +4,7 @@
     notes = with_sites(Service.keyed("notes", …), merge=union)       or merged by a function
 
     ropewalk serve shop:notes --site north --peer https://south.example
-    open_node(at_site(notes, "north", peers=["https://south.example"]), engine)
+    open_node(at_site(notes, "north", peers=["https://south.example"], secret=secret), engine)
 
 Each site has its own log, `notes.north`, and is its only writer.
 
@@ -29,6 +29,7 @@ import msgspec
 from ropewalk.core.machine import Machine
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import Rejected
+from ropewalk.host.secret_variables import secret_in
 from ropewalk.host.tasks import background_tasks
 from ropewalk.http.clients.httpx_clients import CA_VARIABLE, WITHOUT_KEY
 from ropewalk.http.clients.transport import HttpRequest, HttpTarget, check_url, service_at
@@ -38,7 +39,7 @@ from ropewalk.net.security.certificates import Credentials
 from ropewalk.net.security.keys import Keys
 from ropewalk.replication.sites.authentication import SiteAuthenticator, unsigned_refusal
 from ropewalk.replication.sites.changes import CHANGED, SEALED
-from ropewalk.replication.sites.exchange import Exchange, Given
+from ropewalk.replication.sites.exchange import Exchange, Given, is_local
 from ropewalk.replication.sites.findings import site_findings
 from ropewalk.replication.sites.handlers import ASK
 from ropewalk.replication.sites.limits import ANSWER_S, KEPT_S
@@ -102,6 +103,7 @@ def at_site(
     certificate: str | Path | None = None,
     key: str | None = None,
     known_sites: str | None = None,
+    no_access: bool = False,
 ) -> Service:
     """Return a `with_sites` service configured for one site. `peers` are the URLs of other sites.
 
@@ -112,13 +114,14 @@ def at_site(
 
     The defaults come from ROPEWALK_SITE_KEY, ROPEWALK_KNOWN_SITES, ROPEWALK_SITE_CERTIFICATE and
     ROPEWALK_SITES_SECRET. Raises Rejected if the service has no sites, or a name, URL, key or certificate is invalid.
+    A peer on another machine needs one of the three, or `no_access`.
     """
     place = AT_SITE.of(service)
     if place is None:
         raise Rejected(f"{service.name} has no sites. Create it with `with_sites({service.name})`.")
     given = {"certificate": certificate, "key": key, "known_sites": known_sites}
     more = {name: each for name, each in given.items() if each is not None}
-    return place(site, peers=peers, secret=secret, **more)
+    return place(site, peers=peers, secret=secret, no_access=no_access, **more)
 
 
 def _at_site(
@@ -132,6 +135,7 @@ def _at_site(
     certificate: str | Path | None = None,
     key: str | None = None,
     known_sites: str | None = None,
+    no_access: bool = False,
 ) -> Service:
     check_site_name(site)
     for url in peers:
@@ -142,6 +146,11 @@ def _at_site(
     if own is not None and file:
         raise Rejected(f"{site} has both a key and a certificate. Use one of them.")
     proofs = SiteAuthenticator(_given(secret, SECRET), own or _credentials(site, file))
+    if not (proofs.wants_any or no_access or all(map(is_local, peers))):
+        raise Rejected(
+            f"{site} has a peer on another machine, and would accept changes from anybody who reaches it. Give all "
+            "sites keys: `ropewalk sites keys SITE...`. To trust the network, add --no-access, or `no_access=True`."
+        )
     exchange = Exchange(service.name, site, proofs, given=given)
     placed = exchanging(
         service,
@@ -156,7 +165,7 @@ def _at_site(
 
 
 def _given(value: str | None, variable: str) -> str:
-    return os.environ.get(variable, "") if value is None else value
+    return secret_in(variable) if value is None else value
 
 
 def _keys(site: str, private: str, known: str) -> Keys:

@@ -1,6 +1,6 @@
 """Clinical exchange as a multi-site service: `ropewalk up clinical` serves it over HTTP.
 
-    open_node(at_site(clinical, "north", peers=["https://south.example"]), engine)
+    open_node(at_site(clinical, "north", peers=["https://south.example"], secret=secret), engine)
 
 Its state is accessible only through FHIR, so that the audit trail is complete and consents are enforced.
 

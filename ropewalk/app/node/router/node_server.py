@@ -38,7 +38,7 @@ from ropewalk.app.node.serving.routes import path_of
 from ropewalk.core.partitioning import count_of
 from ropewalk.core.release_skew import RELEASE
 from ropewalk.http.protocol.connections import ConnectionBounds, Connections
-from ropewalk.http.server import accepting, listening_url, node_connections, reachable_at
+from ropewalk.http.server import accepting, host_check_of, listening_url, node_connections, reachable_at
 from ropewalk.net.listener import open_listener
 from ropewalk.net.unix_sockets import short_address
 from ropewalk.net.urls import is_local_host
@@ -61,17 +61,22 @@ async def serving_with_links(
     public_url: str = "",
     link_path: Path | None = None,
     listens: bool = True,
+    no_access: bool = False,
 ) -> AsyncIterator[str]:
     """Serve as `ropewalk.http.serving` does. With `link_path`, listen only there: routers have the port.
 
     A worker that `listens` nowhere leaves the port to the others.
     """
-    async with node_connections(nodes, bounds, more, public_url) as (edge, connections), AsyncExitStack() as stack:
+    hosts = host_check_of(nodes, host, public_url, no_access=no_access)
+    async with (
+        node_connections(nodes, bounds, more, public_url, hosts) as (edge, connections),
+        AsyncExitStack() as stack,
+    ):
         accept: Callable[[], asyncio.Protocol]
         acceptor = _LinkAcceptor(nodes, connections, edge)
         if link_path is None and not listens:
             stack.callback(edge.close)
-            yield stack.enter_context(reachable_at(nodes, listening_url((host, port), connections)))
+            yield stack.enter_context(reachable_at(nodes, listening_url((host, port), connections), hosts))
             return
         if link_path is None:
             connections.other_protocol = acceptor.take_over
@@ -84,7 +89,7 @@ async def serving_with_links(
                 listener.bind(address)
             stack.callback(link_path.unlink, missing_ok=True)
         async with accepting(listener, accept, connections, edge.close):
-            yield stack.enter_context(reachable_at(nodes, listening_url((host, port), connections)))
+            yield stack.enter_context(reachable_at(nodes, listening_url((host, port), connections), hosts))
 
 
 class _LinkAcceptor:

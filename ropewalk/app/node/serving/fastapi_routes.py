@@ -108,7 +108,7 @@ def _endpoint(
             if caller is None and isinstance(opened, EmbeddedBackend) and opened.is_guarded:
                 caller = await _verified_caller(opened, function, request)
             if caller is None and is_restricted:
-                _check_no_other_caller(function, request)
+                raise _without_caller(function, request)
             if caller is not None:
                 claim = admit(request.scope, caller)
             body, deadline_s = await _body_of(request), deadline_s_of(request)
@@ -184,13 +184,16 @@ def _caller_of(request: Request) -> Caller | None:
     return caller if isinstance(caller, Caller) else None
 
 
-def _check_no_other_caller(function: Function[Any, Any], request: Request) -> None:
-    """Raise Problem if `request.state.caller` is set, but not to a `Caller` whose rights could be checked."""
+def _without_caller(function: Function[Any, Any], request: Request) -> Problem:
+    """Return the refusal of a function with `owner` or `needs`, for a request whose rights can't be checked."""
     if "caller" not in (state := request.scope.get("state", {})):
-        return
+        return may_not(
+            f"{function.name} has `owner` or `needs`, but nothing identifies its caller. Open the app with "
+            "`access=`, or set `request.state.caller` to a `ropewalk.access.Caller` in a dependency."
+        )
     if state["caller"] is None:
-        raise not_signed_in()
-    raise may_not(
+        return not_signed_in()
+    return may_not(
         f"{function.name} has `owner` or `needs`, but `request.state.caller` is a {type(state['caller']).__name__}. "
         "Set it to a `ropewalk.access.Caller`."
     )

@@ -141,6 +141,9 @@ async def trial_hosts(
         launcher = await stack.enter_async_context(launch_for_faults(folder))
         if access is not None:
             launcher.scheme, words = "https", [*words, "--access", str(access.folder.path)]
+        else:
+            # The hosts' network is the proof's own.
+            words = [*words, "--no-access"]
         for number, host in enumerate(addresses):
             engine = f"{node_engine(servers, number, servers.folder_of(number) / 'node')}&streams={streams}"
             options = ["--engine", engine, "--host", host, *(["--region", regions[number]] if regions else [])]

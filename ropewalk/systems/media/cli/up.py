@@ -134,11 +134,15 @@ def _edge(number: int, place: ServeOptions, folder: Path, *, zone: str, viewers:
     async def opened(node: ServiceHandle) -> AsyncIterator[str]:
         origin = cast(Node, node).cluster.url or ""
         port = place.port and place.port + number
-        data = ("--origin", origin, "--engine", engine)
+        data: tuple[str, ...] = ("--origin", origin, "--engine", engine)
         # It may be a secret, and all users of the machine can read arguments.
         access = {"ROPEWALK_ACCESS": os.path.abspath(place.access) if os.path.isdir(place.access) else place.access}
+        data += ("--no-access",) if place.no_access else ()
         words = ("up", "media", *data, "--host", place.host, "--zone", zone, "--viewers", str(viewers))
-        async with start_process(folder, name, *words, port=port, environment=access) as (url, _):
+        async with start_process(folder, name, *words, port=port, environment=access if place.access else {}) as (
+            url,
+            _,
+        ):
             yield url
 
     return opened
@@ -178,9 +182,7 @@ def run_media_edge(
                     redirect_networks=redirect_networks,
                     access=access,
                 )
-                await serve_edge(
-                    opened, EdgeStarted("started", "edge", "", origin), as_json=as_json, is_guarded=access is not None
-                )
+                await serve_edge(opened, EdgeStarted("started", "edge", "", origin), as_json=as_json)
             finally:
                 lock.release()
 

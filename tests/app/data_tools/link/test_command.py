@@ -56,13 +56,6 @@ def test_a_table_that_cannot_be_followed_is_refused(team):
     assert team(TRIGGERS) == []
 
 
-def test_a_link_does_not_drain_the_outbox_into_memory_by_default(app, team):
-    app.rent.enqueue_in(team.connection, "a")
-    done = run("serve", NAME, "--link", team.url)
-    assert (done.exit_code, "Add --engine" in done.output) == (2, True)
-    assert len(team(f"TABLE {OUTBOX}")) == 1
-
-
 def test_a_restored_copy_takes_no_calls_and_needs_attention(app, team, tmp_path):
     backup, engine = str(tmp_path / "backup"), f"sqlite:{tmp_path}/copy"
     app.rent.enqueue_in(team.connection, "a")
