@@ -1,4 +1,4 @@
-"""Crowds of new connections on uvloop. Each crowd connects before the server's next turn."""
+"""Crowds of new connections, mostly on uvloop. Each crowd connects before the server's next turn."""
 
 import asyncio
 import logging
@@ -96,8 +96,9 @@ def test_commands_on_new_connections_share_their_records(crowd):
     uvloop.run(main())
 
 
+@pytest.mark.parametrize("run", [uvloop.run, asyncio.run], ids=["uvloop", "asyncio"])
 @pytest.mark.parametrize(("room", "most"), [(1_000, ACCEPTS_MAX), (7, 5), (0, 1)])
-def test_a_turn_accepts_no_more_than_the_server_has_room_for(crowd, room, most):
+def test_a_turn_accepts_no_more_than_the_server_has_room_for(crowd, room, most, run):
     async def main():
         made, counts = [], []
 
@@ -117,7 +118,7 @@ def test_a_turn_accepts_no_more_than_the_server_has_room_for(crowd, room, most):
         await acceptor.close()
         assert max(counts) == most
 
-    uvloop.run(main())
+    run(main())
 
 
 @pytest.mark.parametrize("turns", range(1, 5))

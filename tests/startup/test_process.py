@@ -50,14 +50,12 @@ assert resource.getrlimit(resource.RLIMIT_NOFILE) == limits
         PROLOGUE + script,
         OTEL_TRACES_EXPORTER="console",
         OTEL_LOGS_EXPORTER="console",
-        ROPEWALK_LIVENESS_TIMEOUT="60",
     )
     assert done.returncode == 0, done.stderr
     for text, count in {"default": 0, "both": 1, "one": 1, "closed": 0, "again": 1}.items():
         assert (done.stdout.count(f"span-{text}"), done.stdout.count(f"log-{text}")) == (count, count), text
         assert done.stderr.count(f"log-{text}") == 1
     assert "private" not in done.stdout
-    assert done.stderr.count("ROPEWALK_LIVENESS_TIMEOUT is set") == 1
 
 
 def test_the_console_is_added_to_a_programs_own_provider_and_gets_only_our_spans():

@@ -117,8 +117,8 @@ def kept_key(url: str, key: str) -> Iterator[None]:
 def forget_key(url: str) -> None:
     """Delete the key that an earlier node at `url` left behind, if any."""
     parts = urlsplit(url)
-    file = folder() / f"{parts.port or 0}.key"
     with suppress(OSError):
+        file = folder() / f"{parts.port or 0}.key"
         if file.read_text().startswith(f"{parts.hostname} "):
             file.unlink()
 
@@ -130,8 +130,8 @@ def key_at(url: str) -> NodeKey:
     """
     parts = urlsplit(url)
     port = parts.port or _PORTS.get(parts.scheme, 0)
-    file = folder() / f"{port}.key"
     try:
+        file = folder() / f"{port}.key"
         _check(file.parent)
         host, _, key = file.read_text().partition(" ")
     except OSError as error:

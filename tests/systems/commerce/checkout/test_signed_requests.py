@@ -128,7 +128,7 @@ def test_only_what_was_signed_is_served() -> None:
                 (401, "signature_missing", {"without": ["idempotency-key"]}),
                 (401, "signature_missing", {"without": ["content-digest"]}),
                 (401, "signature_invalid", {"changed": lambda headers: {**headers, "idempotency-key": "another"}}),
-                (401, "signature_invalid", {"changed": lambda headers: {**headers, "host": "other.example"}}),
+                (401, "signature_invalid", {"changed": lambda headers: {**headers, "host": "other.localhost"}}),
                 (401, "signature_invalid", {"more": ";created=1;expires=2"}),
                 (401, "key_not_found", {"kid": "k2"}),
                 (400, "digest_mismatch", {"changed": lambda headers: {**headers, "content-digest": digest_of(b"?")}}),
