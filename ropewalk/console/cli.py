@@ -77,7 +77,10 @@ def _key_of(url: str) -> NodeKey:
 @console.command()
 @client_options
 def link(*, url: str, as_json: bool) -> None:
-    """Print the link that opens the console of a node without access control."""
+    """Print the link that opens the console without a login.
+
+    Under access control, use `ropewalk console invite` instead.
+    """
     own = _key_of(url)
     address = console_link(f"{own.url}{ROOT}", own.key)
     print_result({"link": address}, address, as_json=as_json)
@@ -86,7 +89,10 @@ def link(*, url: str, as_json: bool) -> None:
 @console.command()
 @client_options
 def key(*, url: str, as_json: bool) -> None:
-    """Print the local key of a node without access control, for the header Ropewalk-Local-Key."""
+    """Print the local key of a node without access control.
+
+    Scripts send it in the header Ropewalk-Local-Key.
+    """
     own = _key_of(url)
     print_result({"key": own.key}, own.key, as_json=as_json)
 
