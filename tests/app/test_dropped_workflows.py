@@ -9,21 +9,22 @@ import pytest
 from ropewalk import App, Flow
 from ropewalk.app.node.preflight.replays import replay_findings
 from ropewalk.coordination.workflows import client
-from ropewalk.coordination.workflows.state import State
+from ropewalk.coordination.workflows.state import State, What
 from ropewalk.errors import Rejected
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
+from tests.app.node.effects.journals import operate
 from tests.runtime.test_replicas import passed
 
 
-def shop(charges, *, has_order=True, has_other=True, is_declared=True):
+def shop(charges, *, has_order=True, has_other=True, is_declared=True, undo=None):
     app = App("shop", dropped=["order"] if is_declared and not has_order else [])
 
     def charge(id: str) -> None:
         charges.append(id)
 
     async def order(flow: Flow, id: str) -> str:
-        await flow.do(charge, id)
+        await flow.do(charge, id, undo=undo)
         return await flow.wait("packed", timeout_s=timedelta(days=30), type=str) or ""
 
     async def other(flow: Flow) -> None:
@@ -117,7 +118,7 @@ def test_the_checks_and_a_test_say_what_happens_to_the_runs():
     old = shop([])
     with old.app.test() as test:
         run = old.order.start_sync("a")
-        with pytest.raises(Rejected, match="To leave them stuck, with no step undone"):
+        with pytest.raises(Rejected, match="To leave them stuck, if none has a step to undo"):
             test.restart(shop([], has_order=False, is_declared=False).app)
         new, (app, _, journal) = shop([], has_order=False).app, test._partitions
         [finding] = replay_findings(new.code, journal.machine, app.machine.schema)
@@ -127,3 +128,19 @@ def test_the_checks_and_a_test_say_what_happens_to_the_runs():
         test.restart(old.app)
         run.answer_sync("packed", "box")
         assert run.result_sync() == "box"
+
+
+def test_a_workflow_is_dropped_only_once_its_runs_have_nothing_to_undo():
+    refunds = []
+
+    def refund(id: str) -> None:
+        refunds.append(id)
+
+    old, new = shop([], undo=refund), shop([], has_order=False)
+    with old.app.test() as test:
+        run = old.order.start_sync("a")
+        with pytest.raises(Rejected, match=r"unfinished runs with a step to undo \(1\)"):
+            test.restart(new.app)
+        operate(test, run.id, What.CANCELLED)
+        test.restart(new.app)
+    assert refunds == ["a"]

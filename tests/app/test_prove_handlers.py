@@ -1,6 +1,5 @@
-"""`ropewalk prove --handlers` calls an app's event handlers, and without it they are named as not checked."""
+"""`ropewalk prove` calls an app's event handlers."""
 
-import json
 from dataclasses import dataclass
 from datetime import datetime
 
@@ -61,7 +60,7 @@ def test_a_bug_in_the_handler_of_an_app_that_has_nothing_else_is_found():
     assert isinstance(verdict, Violation)
     assert "nobody_is_in_debt" in verdict.claim
     assert [each.partition("(")[0] for each in verdict.story] == ["book"]
-    with pytest.raises(Rejected, match=r"event handlers \(book\), add --handlers"):
+    with pytest.raises(Rejected, match=r"event handlers \(book\), use --nodes 1"):
         run_app(app, 0)
 
 
@@ -84,13 +83,8 @@ def test_the_handler_of_a_kafka_topic_is_called_too():
         assert "AttributeError" in run_app(app, 0).claim
 
 
-def test_the_command_names_unchecked_handlers_and_calls_them_with_the_flag():
-    words = [f"{__name__}:faulty", "--seed", "0"]
-    without = CliRunner().invoke(prove, words)
-    assert without.exit_code == 0, without.output
-    assert "Not checked: the event handlers book." in without.output
-    assert json.loads(CliRunner().invoke(prove, [*words, "--json"]).output)["unchecked_handlers"] == ["book"]
-    found = CliRunner().invoke(prove, [*words, "--handlers"])
+@pytest.mark.parametrize("flags", [[], ["--handlers"]])
+def test_the_command_calls_the_handlers(flags):
+    found = CliRunner().invoke(prove, [f"{__name__}:faulty", "--seed", "0", *flags])
     assert found.exit_code == 1
     assert "nobody_is_in_debt" in found.output
-    assert "faulty --handlers --seed 0" in found.output

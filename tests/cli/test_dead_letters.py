@@ -5,9 +5,11 @@ import json
 import pytest
 
 from ropewalk import App, Refuse
+from ropewalk.core.limits import ASIDE_LISTED_MAX
+from ropewalk.http.builtin_routes.dead_letter_routes import RetryAside, retry_aside
 from tests import patient_httpx as httpx
 from tests.cli.running import ropewalk, running
-from tests.waiting import until_sync
+from tests.waiting import until, until_sync
 
 
 def test_an_operator_sees_what_raised_and_tries_it_again() -> None:
@@ -45,3 +47,27 @@ def test_the_log_calls_a_refused_enqueued_command_by_that_name(caplog: pytest.Lo
     with app.open("memory:"):
         order.call_sync()
         until_sync(lambda: "an enqueued command at position" in caplog.text)
+
+
+@pytest.mark.anyio
+async def test_each_request_of_a_long_retry_takes_one_batch_and_no_letter_twice() -> None:
+    app, count = App("shop"), ASIDE_LISTED_MAX + 1
+
+    @app.command
+    def decline() -> None:
+        raise Refuse("declined")
+
+    @app.command
+    def order() -> None:
+        for _ in range(count):
+            decline.enqueue()
+
+    async with app.open("memory:") as node:
+        await order.call()
+        await until(lambda: len(node.replicas[0].partition.aside) == count)
+        batches, progress = [], {}
+        while progress is not None:
+            retried = await retry_aside(node, RetryAside(progress=progress))
+            batches.append((retried.tried, retried.left + retried.pending))
+            progress = retried.progress
+    assert batches == [(ASIDE_LISTED_MAX, ASIDE_LISTED_MAX), (1, 1), (0, 0)]

@@ -75,7 +75,8 @@ def test_a_run_shows_each_failed_attempt_and_links_to_its_job_and_child() -> Non
         for shown in (str(data), page, text):
             assert "The bank is closed." in shown
             assert "The mail server is down." in shown
-        assert "Rosa" not in f"{page}{data}"
+        assert "Rosa" not in f"{page}{data}{text}"
+        assert "Rosa" in await command("job", "show", "o1", "--private", "--url", console.url)
         steps = json.loads(await command("job", "show", "o1", "--json", "--url", console.url))["steps"]
         assert [(each["name"], len(each["failures"])) for each in steps] == [("charge", 1), ("mail", 1), ("pack", 0)]
         for label in ("job", steps[2]["child"]):

@@ -18,6 +18,7 @@ from ropewalk.cli_toolkit.client import (
 )
 from ropewalk.cli_toolkit.groups import Group
 from ropewalk.cli_toolkit.tables import moment, print_rows
+from ropewalk.cli_toolkit.terminal import say
 
 _TITLES: Final = {
     "service": "service", "partition": "partition", "number": "number", "since": "since", "attempts": "tried",
@@ -65,7 +66,14 @@ def retry(
     if numbers and partition is None:
         raise click.UsageError("Numbers belong to a partition. Add --partition.")
     body = {"service": service, "partition": partition, "numbers": list(numbers)}
-    result = client.post("/aside/retry", body, json_with(tried=int, left=int))
+    result: dict[str, int] = {"tried": 0, "left": 0}
+    progress: Json | None = {}
+    while progress is not None:
+        batch = dict(client.post("/aside/retry", body | {"progress": progress}, json_with(tried=int, left=int)))
+        progress = batch.pop("progress", None)
+        if result["tried"] and batch["tried"] and not as_json:
+            say(f"{result['tried'] + batch['tried']:,} retried so far", err=True)
+        result |= {name: result.get(name, 0) + count for name, count in batch.items()}
     text = f"{result['tried']} retried, {result['left']} failed again and wait"
     if pending := result.get("pending"):
         text += f", {pending} may not have run yet. Check `ropewalk dead-letters list{target_options()}` later."

@@ -83,7 +83,7 @@ class Proof(msgspec.Struct, frozen=True):
         """The start of the command line, which identifies the service and its command generator."""
         commands = f" --commands {self.commands}" if self.commands else ""
         partitions = f" --partitions {self.partitions}" if self.partitions else ""
-        return f"ropewalk prove {self.service}{commands}{partitions}{' --handlers' * self.with_handlers}"
+        return f"ropewalk prove {self.service}{commands}{partitions}"
 
 
 def _distances(_: click.Context, __: click.Parameter, text: str) -> str:
@@ -121,9 +121,7 @@ def _apart_ms(text: str) -> Sequence[float]:
     type=click.IntRange(1, PARTITIONS_MAX),
     help="For an app: use this many partitions. Simulations then also check concurrent calls for serializability.",
 )
-@click.option(
-    "--handlers", is_flag=True, help="For an app: also call its event handlers, with events made from their types."
-)
+@click.option("--handlers", is_flag=True, help="Has no effect: a simulation always calls an app's event handlers.")
 @click.option(
     "--nodes",
     type=click.Choice(["1", "3", "5"]),
@@ -197,7 +195,7 @@ def prove(
     For an app, such as credits:app, it makes calls from the signatures, with retries, waits and restarts between
     them, and checks the invariants and indexes after each command. It counts how many calls of each function succeed.
     Workflows run too, but their jobs and function steps are replaced by generated results, refusals and failures.
-    Event handlers are called only with `--handlers`, and are otherwise listed as not checked.
+    Event handlers are called with events that are made from their types.
     With `--partitions 4` it also sends concurrent calls while leaders crash and messages are lost. Their answers must
     be those of a serial run on one partition, every call must end, and no lock may remain.
 
@@ -215,7 +213,7 @@ def prove(
     Exits with 1 if a promise is broken, or could not be checked. Ctrl-C stops early and prints the results so far.
     """
     context.with_resource(without_access())
-    proof = Proof(_own_service_of(service, nodes) or service, commands, partitions, seed is not None, handlers)
+    proof = Proof(_own_service_of(service, nodes) or service, commands, partitions, seed is not None, nodes == "1")
     context.with_resource(_calling_handlers(proof))
     _check(proof, nodes)
     if (access or partitions or handlers) and _app(proof) is None:

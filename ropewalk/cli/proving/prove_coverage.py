@@ -81,7 +81,7 @@ def tell_app_report(
 def tell_unchecked_handlers(app: App | None) -> None:
     """Name the event handlers of an app that a run has not called."""
     if app is not None and (names := ", ".join(unchecked_handlers(app))):
-        say(f"Not checked: the event handlers {names}. A simulation with --handlers calls them.")
+        say(f"Not checked: the event handlers {names}. A simulation, with --nodes 1, calls them.")
 
 
 def _coverage(app: App | None, results: Sequence[Passed | Violation]) -> _Coverage | None:

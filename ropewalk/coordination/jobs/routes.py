@@ -115,9 +115,10 @@ class QueueOrSchedule(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class JobQueues(msgspec.Struct, frozen=True):
-    """All queues, by name."""
+    """All queues, by name, and the names of the `private` fields that their jobs may have."""
 
     items: Sequence[QueueView]
+    private: Sequence[str] = ()
 
 
 class QueueSplit(msgspec.Struct, frozen=True):
@@ -236,7 +237,8 @@ async def _owner(node: Node, id_: str, terms: CallOptions, *, is_retry: bool) ->
 
 async def _queues(node: Node, _: NoFields, terms: CallOptions) -> JobQueues:
     query = messages.ListQueues(node.replicas[0].clock_ns())
-    return JobQueues(await read(node, query, list[QueueView], deadline_s=terms.left_s))
+    queues = await read(node, query, list[QueueView], deadline_s=terms.left_s)
+    return JobQueues(queues, sorted(node.service.private))
 
 
 async def _queue(node: Node, name: str, terms: CallOptions) -> QueueView:

@@ -128,7 +128,7 @@ def callable_functions(app: App) -> list[Function[Any, Any]]:
     commands = [each for each in app.code.commands.values() if not each.is_internal]
     if not commands:
         names = ", ".join(unchecked_handlers(app))
-        advice = f" To simulate its event handlers ({names}), add --handlers." if names else ""
+        advice = f" To simulate its event handlers ({names}), use --nodes 1." if names else ""
         raise Rejected(f"{app.name} has no command that callers may send, so there is nothing to prove.{advice}")
     return [*commands, *app.code.queries.values()]
 

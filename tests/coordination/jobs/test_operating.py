@@ -95,6 +95,9 @@ def test_a_failed_job_with_any_id_is_shown_and_retried_once() -> None:
             for verb in ("retry", "cancel"):
                 assert "The job is done" in await cli("job", verb, ODD_ID, "--who", "ann", code=1)
             assert "no job 'x'" in await cli("job", "show", "x", code=1)
+            await submit(node, Enqueue("reset", "fax", b'{"password": "sesame"}'))
+            assert "sesame" not in await cli("job", "show", "reset", "--json")
+            assert "sesame" in await cli("job", "show", "reset", "--private")
 
     asyncio.run(main())
 

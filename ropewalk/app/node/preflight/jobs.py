@@ -11,7 +11,7 @@ Checked by: tests/app/test_job_deploys.py
 import json
 import logging
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import chain, islice
 from typing import Any, Final, cast
 
@@ -50,7 +50,16 @@ from ropewalk.coordination.workflows.messages import (
     View,
 )
 from ropewalk.coordination.workflows.service import journal_service
-from ropewalk.coordination.workflows.state import Entry, State, What, as_json, plain
+from ropewalk.coordination.workflows.state import (
+    HAS_UNDO,
+    LATER_ATTEMPT,
+    WITH_UNDO,
+    Entry,
+    State,
+    What,
+    as_json,
+    plain,
+)
 from ropewalk.core.codec import encode_message
 from ropewalk.core.machine import Batch, Machine, Message, Received
 from ropewalk.core.partition import Partition
@@ -78,6 +87,7 @@ async def affected_logs(
             if _suspects(code, partitions, "workflow")
             or _affects_journals(code, partitions)
             or _has_dropped_versions(code, partitions)
+            or _newly_dropped(code, partitions)
             else None
         )
     except RopewalkError as error:
@@ -169,7 +179,39 @@ def job_problems(
         found += islice(_journal_problems(code, _changed_tables(code, partitions), journal, deploy), 1)
     if journal is not None and _has_dropped_versions(code, partitions):
         found += _version_problems(code, journal, _starts_in_transit([*partitions, *senders], app_name))
+    if journal is not None and (dropped := _newly_dropped(code, partitions)):
+        found += _undo_problems(dropped, journal)
     return found
+
+
+def _newly_dropped(code: Registry, partitions: Sequence[Partition]) -> set[str]:
+    """Return the workflows that this deploy drops."""
+    schema = cast(AppState, partitions[0].machine).schema
+    return (
+        set() if has_run(schema, code) else {name for name in code.dropped if f"workflow:{name}" in schema.commands}
+    )
+
+
+def _undo_problems(dropped: Collection[str], journal: Machine) -> Iterator[str]:
+    """Yield a problem for each dropped workflow with a run whose steps nobody could undo afterwards."""
+    runs = (run for run in unended_runs(journal, with_stuck=True) if run.workflow in dropped and not run.is_dropped)
+    counts = Counter(run.workflow for run in runs if _has_open_undo(entries_of(journal, run.id)))
+    for name, count in sorted(counts.items()):
+        yield (
+            f"The workflow {name} is dropped, but it has unfinished runs with a step to undo ({count:,}). Let them "
+            f"end, or cancel or abandon them first: see `ropewalk workflow list --workflow {name}`."
+        )
+
+
+def _has_open_undo(journal: Iterable[Entry]) -> bool:
+    steps: set[str] = set()
+    for each in journal:
+        is_delegated = each.what in (What.ENQUEUED, What.CHILD_STARTED)
+        if each.what is What.BEGUN or (is_delegated and (each.value == HAS_UNDO or each.why == WITH_UNDO)):
+            steps.add(each.step)
+        elif each.what is What.UNDONE or (each.what is What.REFUSED and each.who != LATER_ATTEMPT):
+            steps.discard(each.step)
+    return bool(steps)
 
 
 def _starts_in_transit(senders: Sequence[Partition], app_name: str) -> list[Start]:
@@ -265,7 +307,7 @@ def _problems(
         return []
     waiting, discard = f"Runs of the {noun} {name} wait", f"To give them up, use App(…, dropped=[{name!r}])"
     if noun == "workflow":
-        discard = f"To leave them stuck, with no step undone, use App(…, dropped=[{name!r}])"
+        discard = f"To leave them stuck, if none has a step to undo, use App(…, dropped=[{name!r}])"
     if function is None:
         return [
             f"{waiting}, but the app has no such {noun}. Keep it until they have ended. "
