@@ -4,6 +4,7 @@
     wrong quotes, or a stray quote that swallows later rows                     refused
     more or fewer cells than both the header and the other rows                 refused
     a row of totals                                                             refused
+    the rows below a second header with the columns in another order            refused
 
 Promise:    no cell is shifted or merged silently. Reading takes linear time, and memory for a few rows.
 Checked by: tests/text/test_csv_tables.py
@@ -14,6 +15,7 @@ import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, islice
+from math import inf
 from typing import Final
 
 import msgspec
@@ -66,7 +68,7 @@ class CsvTable:
         csv.field_size_limit(max(csv.field_size_limit(), _ROW_CHARS_MAX))
         known, self.line, self.delimiter = max(
             (
-                (score(_cells(text, delimiter)), number, delimiter)
+                (_rank(_cells(text, delimiter), score), number, delimiter)
                 for number, text in enumerate(beginning[:_HEADER_WITHIN], 1)
                 for delimiter in _DELIMITERS
             ),
@@ -75,6 +77,8 @@ class CsvTable:
         )
         self.header_text = beginning[self.line - 1].rstrip("\r\n") if known else ""
         self.header = _cells(self.header_text, self.delimiter)
+        self._names = [name.lower() for name in self.header]
+        self._name_set, self._reordered_line = {*self._names}, 0
         self._widths = _usual_widths(self.header, _records(beginning[self.line :], self.delimiter))
         self._lines = chain(beginning[self.line :], rest)
         mark = re.escape(self.delimiter)
@@ -131,12 +135,12 @@ class CsvTable:
         if not is_verbatim:
             label = cells[0] or next(filter(None, cells), "")
             is_comment = len(cells) == 1 and _COMMENT.match(label) and (width > 1 or label == "```")
-            # Files that were joined may each have a byte-order mark.
-            is_header = width > 1 and cells[-1] == self.header[-1] and cells[1:] == self.header[1:]
-            if not label or is_comment or (is_header and cells[0].strip('\ufeff"') == self.header[0]):
+            if not label or is_comment or (cells[-1].lower() in self._name_set and self._is_header(row)):
                 return CsvRow(row.line, row.text, [])
             if label.lower() in _TOTALS and (others := [*filter(None, cells)][1:]):
                 row.problem = "This looks like a row of totals. Remove it." * all(map(_FIGURE.fullmatch, others))
+        if self._reordered_line:
+            row.problem = f"Line {self._reordered_line} has the columns in another order. Import that part alone."
         if len(cells) == width:
             return row
         if cells == [""]:
@@ -150,6 +154,14 @@ class CsvTable:
                 else "Add the missing ones, unless the file is cut off."
             )
         return row
+
+    def _is_header(self, row: CsvRow) -> bool:
+        """Return True if a row repeats the header's names, and note whether their order differs."""
+        # Files that were joined may each have a byte-order mark.
+        names = [cell.strip('\ufeff"').lower() for cell in row.cells]
+        if is_header := len(names) > 1 and sorted(names) == sorted(self._names):
+            self._reordered_line = 0 if names == self._names else row.line
+        return is_header
 
     def _after_error(self, number: int, lines: list[str], cause: str, is_verbatim: bool) -> Iterator[CsvRow]:
         """Yield a row with wrong quotes, and then the lines that it has swallowed, if each is a whole row."""
@@ -173,6 +185,12 @@ def _cells(text: str, delimiter: str, *, is_strict: bool = False, is_verbatim: b
     except csv.Error:
         return []
     return cells if is_verbatim else list(map(str.strip, cells))
+
+
+def _rank(cells: list[str], score: Callable[[list[str]], int]) -> float:
+    """Rank a line as the header. One of only known names is no title, even if a later line has more."""
+    known = score(cells)
+    return inf if known == len(cells) > 1 else known
 
 
 def _records(lines: list[str], delimiter: str) -> list[list[str]]:

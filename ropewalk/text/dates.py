@@ -54,6 +54,8 @@ def iso_moment(text: str, order: str | None = None, *, dotted_order: str | None 
         if order is None:
             raise AmbiguousDate(f"{text!r} may begin with the day or the month. Use --date-order dmy or mdy")
         year, month, day = (day, month, year) if order == "dmy" else (day, year, month)
+    if half and int(hour) > (23 if half.upper() == "PM" else 12):
+        raise ValueError(f"{text!r} has an hour that doesn't go with {half}")
     hours = int(hour) % 12 + 12 * (half.upper() == "PM") if half else int(hour or 0)
     clock = f"{hours:02}:{minute:0>2}:{second:0>2}{fraction.replace(',', '.')}"
     offset = f"{zone[:3]}:{zone[3:].lstrip(':') or '00'}" if zone.startswith(("+", "-")) else zone and "Z"

@@ -34,6 +34,11 @@ def test_a_damaged_row_is_refused_and_the_others_are_read(row: str) -> None:
     assert read(f'id,name,note\n1,Ada,\n{row}\n2,27" monitor,x\n3,Cy,\n') == [CLEAN[0], 3, *CLEAN[1:]]
 
 
+def test_no_row_of_joined_files_is_shifted_or_taken_for_a_title() -> None:
+    assert read("id,name\n1,Ada\nname,id\nBo,2\nID,Name\n3,Cy\n") == [["1", "Ada"], 4, ["3", "Cy"]]
+    assert read("id,name\n1,Ada\n2,Bo\nid,name,note\n3,Cy,x\n") == [["1", "Ada"], ["2", "Bo"], 4, 5]
+
+
 def test_a_stray_quote_joins_no_rows_but_a_text_may_have_lines() -> None:
     assert read('id,name,note\n1,"Ada,\n2,monitor 27",x\n3,Cy,\n') == [2, CLEAN[2]]
     assert read('id,name,note\n1,"Ada\n1, Elm St\nYork",\n') == [["1", "Ada\n1, Elm St\nYork", ""]]

@@ -40,6 +40,12 @@ def test_a_time_is_read_in_each_spelling(text: str, offset: str) -> None:
     assert iso_moment(text) == f"2026-12-01T15:15:00{offset}"
 
 
+@pytest.mark.parametrize("clock", ["13:00 AM", "25:00 PM"])
+def test_an_hour_that_contradicts_am_or_pm_is_refused(clock: str) -> None:
+    with pytest.raises(ValueError, match="doesn't go with"):
+        iso_moment(f"2026-12-01 {clock}")
+
+
 def test_the_order_of_day_and_month_is_not_guessed() -> None:
     with pytest.raises(AmbiguousDate):
         iso_moment("01/02/2026")
