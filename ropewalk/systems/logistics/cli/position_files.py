@@ -31,7 +31,7 @@ _PLAIN_NUMBER: Final = re.compile(r"-?[0-9]{1,20}(?:\.[0-9]{1,20})?")
 _MISSING: Final = frozenset(("", "-", "na", "n/a", "nan", "null", "none", "#n/a"))
 _CLOCK: Final = re.compile(r"[0-9]{1,2}:[0-9]{2}")
 _EPOCH: Final = re.compile(r"[0-9]{9,19}(\.[0-9]*)?")
-_LOCAL_TIME: Final = re.compile(r"[0-9-]{10}[T ][0-9:.]+")
+_LOCAL_TIME: Final = re.compile(r'-[0-9]{2}[T ][0-9:.]+(?:"|$)')
 _GPX_FIELDS: Final = frozenset(("time", "ele", "speed", "course", "accuracy"))
 
 
@@ -52,9 +52,9 @@ def lines_in(read: Callable[[], Iterator[str]], defaults: Defaults) -> tuple[Ite
     first = next(filter(None, map(str.strip, read())), "")
     if first.startswith("<"):
         return _converted(lambda: _gpx(read()), defaults._replace(zone=defaults.zone or UTC)), False
-    if (record := _ndjson_record(first or "{}")) is not None:
-        time = record.get(fields_named(tuple(record)).get("time", ""))
-        if defaults == Defaults() and not _LOCAL_TIME.fullmatch(str(time)):
+    if _ndjson_record(first or "{}") is not None:
+        records = (_ndjson_record(line) or {} for line in filter(_LOCAL_TIME.search, read()))
+        if defaults == Defaults() and not any(_LOCAL_TIME.search(_time_text(each)) for each in records):
             return (line.rstrip("\r\n").removeprefix("\ufeff").encode() + b"\n" for line in read()), True
         return _converted(lambda: _ndjson(read()), defaults), False
     if first.startswith(("{", "[")):

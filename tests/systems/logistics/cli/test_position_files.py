@@ -95,6 +95,13 @@ def test_local_times_need_their_zone(text: str) -> None:
     assert fixes_of(local, zone=ZoneInfo("Europe/Berlin")) == fixes_of(text.replace("TIME", TIME).encode(), zone=None)
 
 
+def test_a_local_time_in_a_later_line_of_ndjson_needs_its_zone_too() -> None:
+    line = f'{{"device": "van", "time": "{TIME}", "lat": 1, "lon": 2, "received": "2026-01-01 10:10"}}\n'
+    assert len(fixes_of(2 * line.encode(), zone=None)) == 2
+    with pytest.raises(Rejected, match=r"Line 2 .*--time-zone"):
+        fixes_of((line + line.replace("Z", "")).encode(), zone=None)
+
+
 def test_gpx_and_a_column_that_says_so_are_in_utc() -> None:
     for text in f"<gpx><trk>{POINT}</trk></gpx>", f"Time (UTC),lat,lon\n{TIME},1,2":
         assert fixes_of(text.replace("Z", "").encode(), "van", zone=None)[0].time_ms == 1_767_258_611_000
