@@ -8,7 +8,7 @@ Checked by: tests/systems/commerce/catalogue/test_csv_routes.py
 import csv
 import io
 import re
-from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from itertools import zip_longest
 from typing import Final, cast
@@ -70,35 +70,9 @@ _NUMBERS: Final = ("price", "compare_at_price", "cost", "quantity", "weight", "p
 _NUMBER: Final = re.compile(r"-?[0-9]+(?:\.[0-9]+)?")
 
 
-class Writing:
-    """A CSV writer for Shopify's columns and the catalogue's custom columns, `others`."""
-
-    def __init__(self, others: Sequence[str]) -> None:
-        self._names = [*(column.name for column in COLUMNS), *others]
-        self._headings = [
-            *(column.heading for column in COLUMNS),
-            *(marked(name.removeprefix(OTHER)) for name in others),
-        ]
-        self._text = io.StringIO(newline="")
-        self._writer = csv.writer(self._text)
-
-    def headings(self) -> bytes:
-        """Return the encoded heading row."""
-        return self._written([self._headings])
-
-    def products(self, products: Sequence[ProductRows], units: Mapping[str, int]) -> bytes:
-        """Return the CSV rows of products. `units` has each SKU's quantity."""
-        return self._written([self._cells(row) for product in products for row in _rows(product, units)])
-
-    def _cells(self, row: Mapping[str, str]) -> list[str]:
-        return [_cell(name, row[name]) if name in row else "" for name in self._names]
-
-    def _written(self, rows: Sequence[Sequence[str]]) -> bytes:
-        self._writer.writerows(rows)
-        written = self._text.getvalue().encode()
-        self._text.seek(0)
-        self._text.truncate()
-        return written
+def _encoded(rows: Iterable[Iterable[str]]) -> bytes:
+    csv.writer(text := io.StringIO(newline="")).writerows(rows)
+    return text.getvalue().encode()
 
 
 def _cell(name: str, text: str) -> str:
@@ -174,20 +148,24 @@ async def _take_stock(node: ServiceHandle, http: HttpRequest) -> Response:
 async def _export(node: ServiceHandle, http: HttpRequest) -> Response:
     level = level_of(http)
     columns = await node.companions[catalogue.NAME].ask(GetColumns(), level=level, deadline_s=deadline_s_of(http))
-    writing = Writing(cast("list[str]", columns.value))
     headers = {"content-disposition": 'attachment; filename="products.csv"'}
-    return StreamingResponse(_written(node, writing, level), headers=headers, media_type=CSV)
+    return StreamingResponse(_written(node, cast("list[str]", columns.value), level), headers=headers, media_type=CSV)
 
 
-async def _written(node: ServiceHandle, writing: Writing, level: ReadLevel) -> AsyncIterator[bytes]:
-    yield writing.headings()
+async def _written(node: ServiceHandle, others: Sequence[str], level: ReadLevel) -> AsyncIterator[bytes]:
+    """Yield the export page by page, with Shopify's columns and the catalogue's custom columns, `others`."""
+    headings = {each.name: each.heading for each in COLUMNS}
+    headings |= {name: marked(name.removeprefix(OTHER)) for name in others}
+    yield _encoded([headings.values()])
     after: str | None = ""
     while after is not None:
         page = await node.companions[catalogue.NAME].ask(SaveProducts(after, _PAGE), level=level)
         saved = msgspec.convert(page.value, Saved)
         skus = [variant.sku for product in saved.products for variant in product.variants]
         levels = await stock_levels(node.companions[stock.NAME], skus, level)
-        yield writing.products(saved.products, {sku: each.available for sku, each in levels.items()})
+        units = {sku: each.available for sku, each in levels.items()}
+        rows = (row for product in saved.products for row in _rows(product, units))
+        yield _encoded([_cell(name, row[name]) if name in row else "" for name in headings] for row in rows)
         after = saved.next
 
 

@@ -38,7 +38,6 @@ from ropewalk.systems.commerce.catalogue.messages import (
     NoteFile,
     PreviewProducts,
     ProductRows,
-    Put,
     PutProducts,
     Updated,
 )
@@ -187,11 +186,9 @@ class _Writing:
         flawed = [*batch.flawed, *[handle for handle in continued if handle in self._refused]]
         on_sale = [handle for handle in (*continued, *flawed) if handle in self._on_sale]
         command = PutProducts(self._reading.names, products, flawed, on_sale)
-        answer: Put | Updated = await self.writer.send(
-            self._catalogue, 0, command, Put | Updated, step=number, preview=PreviewProducts(command)
+        updated: Updated = await self.writer.send(
+            self._catalogue, 0, command, Updated, step=number, preview=PreviewProducts(command)
         )
-        # During an upgrade, a node with the rules of version 1 may answer.
-        updated = answer if isinstance(answer, Updated) else Updated(answer.variants, answer.refused)
         for unfit in updated.refused:
             self._reading.refuse(unfit)
             self._refused.add(unfit.handle)
