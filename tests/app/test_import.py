@@ -20,7 +20,7 @@ from tests.cli.running import running
 def rows(text, *, renamed=None, ignored=(), warn=lambda _: None, **notation):
     schema = _described(APP.code)["commands"]["register"]
     reader = RowReader(schema, {}, renamed=renamed or {}, ignored=ignored, notation=Notation(**notation), warn=warn)
-    return list(reader.rows(text.splitlines(keepends=True)))
+    return list(reader.rows(lambda: text.splitlines(keepends=True)))
 
 
 def cell(column, text, **notation):
@@ -82,7 +82,7 @@ def test_empty_cells_keep_a_row_s_identity_when_a_spreadsheet_saves_the_file(dia
         schema = {"properties": {"id": {"type": "string"}, "note": note}, "required": ["id"]}
         for each, line in (dialect, f"a,{cell}\n"), ("spreadsheet", "a,\n"):
             reader = RowReader(schema, {}, renamed={}, ignored=(), notation=Notation(dialect=each))
-            yield next(reader.rows(["id,note\n", line])).identity
+            yield next(reader.rows(["id,note\n", line].copy)).identity
 
     assert {*identities(None, "")} == {*identities("", '""')} == {b'id="a"'}
     assert len({*identities("unknown", "")}) == 2, "the saved file has another value"
@@ -138,7 +138,7 @@ def test_a_row_with_another_number_of_cells_is_refused():
 def test_only_a_file_that_comes_from_an_export_loses_an_apostrophe(file_name, columns, dialect, name):
     options = {"notation": Notation(dialect=dialect), "tables": {"Customer": columns}, "file_name": file_name}
     reader = RowReader(_described(APP.code)["commands"]["register"], {}, renamed={}, ignored=(), **options)
-    found = reader.rows(["id,name\n", "a,'-5\n", "b,'-5' is low\n"])
+    found = reader.rows(lambda: ["id,name\n", "a,'-5\n", "b,'-5' is low\n"])
     assert [None if row.problem else json.loads(row.arguments)["name"] for row in found] == [name, "'-5' is low"]
 
 

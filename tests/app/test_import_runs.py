@@ -1,6 +1,7 @@
 """An import resumes its own run, asks about a file that repeats another, and loads rows that refer to each other."""
 
-from tempfile import TemporaryFile
+import tracemalloc
+from contextlib import ExitStack
 
 import msgspec
 import pytest
@@ -8,8 +9,9 @@ import pytest
 from ropewalk.app.data_tools.cli import import_command
 from ropewalk.app.data_tools.imports.row_files import Row
 from ropewalk.app.data_tools.imports.runs import Intent, run_after
-from ropewalk.app.data_tools.imports.spool import RowSpool
+from ropewalk.app.data_tools.imports.spool import open_spool
 from ropewalk.app.state_machine.execution.import_messages import EarlierRun, ImportRecord, ImportReply
+from ropewalk.core.codec import checksum
 from ropewalk.errors import Rejected
 from tests import patient_httpx as httpx
 from tests.app.state_machine.repairs.store import DUE, Invoice
@@ -24,6 +26,11 @@ def sent_by(story):
     A letter is a row, which is refused if it is a capital. A run is interrupted at !. A day passes at /.
     A file has another name if that precedes a colon. The runs before ^ were those of release 0.9.0.
     """
+    with ExitStack() as spools:
+        return _sent_by(story, spools)
+
+
+def _sent_by(story, spools):
     remembered, records, day, results = set(), {}, 0, []
     for number, word in enumerate(story.split()):
         if word == "^":
@@ -36,17 +43,16 @@ def sent_by(story):
         name, _, word = word.rpartition(":")
         file, _, flag = word.partition("--")
         scope = f"{name}.csv".encode()
-        with TemporaryFile() as copy:
-            rows = RowSpool(copy, (Row(1, identity=each.encode()) for each in file.replace("!", "")), scope)
-            aliases = [(bool(place), each) for place, each in enumerate(rows.aliases)]
-            known = {each: (record, (day - saved) * 86_400) for each, (record, saved) in records.items()}
-            others = [EarlierRun(place, *known[each]) for place, each in enumerate(aliases) if each in known]
-            last = ImportReply(*known.get(name, ()), others=others)
-            try:
-                run = run_after(last, rows.keys_within, scope, remembered.intersection, FLAGS[flag])
-            except Rejected:
-                results.append("?")
-                continue
+        rows = spools.enter_context(open_spool(Row(1, identity=each.encode()) for each in file.replace("!", "")))
+        aliases = [(bool(place), each) for place, each in enumerate(rows.aliases)]
+        known = {each: (record, (day - saved) * 86_400) for each, (record, saved) in records.items()}
+        others = [EarlierRun(place, *known[each]) for place, each in enumerate(aliases) if each in known]
+        last = ImportReply(*known.get(name, ()), others=others)
+        try:
+            run = run_after(last, rows.keys_within, scope, remembered.intersection, FLAGS[flag])
+        except Rejected:
+            results.append("?")
+            continue
         sent = ""
         for place, row in enumerate(file.partition("!")[0]):
             if row.isupper():
@@ -104,6 +110,21 @@ def test_a_large_edited_file_is_recognized_after_a_day():
     rows = "".join(map(chr, range(0x4E00, 0x4E00 + 1_000)))
     edited = rows[:500] + rows[510:]
     assert sent_by(f"{rows} / {edited} {edited}--resume 1:{edited}").split() == [rows, "?", "?", "?"]
+
+
+def test_keys_count_equal_rows_and_take_little_memory():
+    def peak(count):
+        tracemalloc.start()
+        try:
+            with open_spool(Row(1, identity=b"%d" % (each % 1_500)) for each in range(count)) as rows:
+                keys = rows.keys_within(b"scope")
+                run_after(ImportReply(), lambda _: keys, b"scope", lambda _: set(), Intent.UNKNOWN)
+                assert [keys[7], keys[3_007]] == [f"{checksum(b'scope', b'7').hex()}.{nth}" for nth in (1, 3)]
+            return tracemalloc.get_traced_memory()[1]
+        finally:
+            tracemalloc.stop()
+
+    assert peak(16_000) - peak(6_000) < 10_000 * 12
 
 
 def test_a_stored_record_is_read():

@@ -90,12 +90,12 @@ def test_a_file_that_postgresql_wrote_is_imported(url):
 
 
 @pytest.mark.parametrize("command", ["put_Comment", "comment"])
-def test_a_file_that_may_be_a_renamed_export_is_validated_only_on_request(url, tmp_path, command):
+@pytest.mark.parametrize("options", [[], ["--dialect", "postgresql"]])
+def test_a_file_that_may_be_a_renamed_export_is_validated_only_on_request(url, tmp_path, command, options):
     (file := tmp_path / "saved.csv").write_text("id,text,quotes\n1,<,[]\n")
-    rows, output = imported(url, command, file)
+    rows, output = imported(url, command, file, *options)
     assert (rows, "validated_twice" in output, "--revalidate" in output) == ([], True, True)
-    for options in ["--revalidate"], ["--dialect", "postgresql"]:
-        assert imported(url, command, file, *options)[0] == [repr(Comment(id=1, text="<"))]
+    assert imported(url, command, file, *options, "--revalidate")[0] == [repr(Comment(id=1, text="<"))]
 
 
 @pytest.mark.parametrize("line", ["2,,a,", "2,a ,a,", "2,a,1,", "2,a,,"])

@@ -7,23 +7,21 @@ Promise:    rows are applied in the file's order, as `serving.batches` keeps it,
 Checked by: tests/app/test_import.py, test_import_runs.py
 """
 
-import time
-from array import array
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import ExitStack
 from datetime import tzinfo
 from itertools import groupby, islice
 from pathlib import Path
-from tempfile import TemporaryFile
 from typing import Any, Final
 
 import click
 import msgspec
 from rich.progress import Progress
 
-from ropewalk.app.data_tools.cli.row_input import file_options, read_file, warn
+from ropewalk.app.data_tools.cli.row_input import file_options, read_file, retried, warn
 from ropewalk.app.data_tools.imports.row_files import Row, RowReader
 from ropewalk.app.data_tools.imports.runs import Intent, run_after
-from ropewalk.app.data_tools.imports.spool import RowSpool, parents_first
+from ropewalk.app.data_tools.imports.spool import RowSpool, open_spool, parents_first
 from ropewalk.app.database.rows.cells import Dialect, Notation
 from ropewalk.app.state_machine.execution.import_messages import (
     KEYS_MAX,
@@ -58,8 +56,6 @@ _BATCH_ROWS: Final = 250
 """Rows in one request. Other callers wait for a few tens of milliseconds while they run."""
 
 _BATCH_BYTES: Final = 512 * 1_024
-_PATIENCE_S: Final = 60.0
-"""How long one batch is retried, through overload or a failover."""
 
 _DESCRIBED: Final = json_with(commands={str: json_with(properties=dict, required=[str])}, components={str: dict})
 _RESULTS: Final = json_with(results=[dict])
@@ -113,7 +109,7 @@ def import_rows(
         )
         run = _Import(client, command, name or file.name, as_json=as_json, guards_exports=not revalidate)
         is_quiet = as_json or dry_run
-        with Progress(console=error_console(), transient=True, disable=is_quiet) as progress, TemporaryFile() as copy:
+        with Progress(console=error_console(), transient=True, disable=is_quiet) as progress, ExitStack() as stack:
             rows = read_file(file, reader, encoding, progress)
             if dry_run:
                 run.show(rows)
@@ -124,7 +120,7 @@ def import_rows(
                 row_parameter = described["commands"][command].get("x-row", {}).get("parameter", "")
                 checks_zones = not _is_given("zone")
                 try:
-                    run.begin(RowSpool(copy, rows, run.scope), intent, row_parameter, checks_zones=checks_zones)
+                    run.begin(stack.enter_context(open_spool(rows)), intent, row_parameter, checks_zones=checks_zones)
                 except KeyboardInterrupt:
                     warn("Stopped before any row was sent.")
                     raise
@@ -164,7 +160,7 @@ class _Import:
     ) -> None:
         self._guards_exports = guards_exports
         self._client, self._command, self._as_json = client, command, as_json
-        self.scope = checksum(command.encode(), b"\0", name.encode(errors="surrogateescape"))
+        self._scope = checksum(command.encode(), b"\0", name.encode(errors="surrogateescape"))
         self.counts = Imported()
         self._line = 0
         self._unconfirmed = 0
@@ -179,8 +175,8 @@ class _Import:
 
     def begin(self, rows: RowSpool, intent: Intent, row_parameter: str, *, checks_zones: bool) -> None:
         """Decide which rows to send. Raises if the file needs an option."""
-        last = self._ask(ReadRecord(self._command, self.scope.hex(), rows.aliases))
-        self._rows, self._run = rows, run_after(last, rows.keys_within, self.scope, self._find, intent)
+        last = self._ask(ReadRecord(self._command, self._scope.hex(), rows.aliases))
+        self._rows, self._run = rows, run_after(last, rows.keys_within, self._scope, self._find, intent)
         self._seen_ns = next((each.record.time_ns for each in last.others if not each.place), 0)
         if checks_zones and (fields := rows.naive & {*last.aware_fields}):
             self._check_zones(fields)
@@ -207,14 +203,13 @@ class _Import:
     def send(self, progress: Progress) -> None:
         """Send the rows in order, and then those that have waited for a later row."""
         run, waiting = self._run, list[int]()
-        places = array("I", self._unsent())
-        self.counts.already_imported = len(run.is_done) - len(places)
-        if not places:
+        self.counts.already_imported = run.is_done.count(True)
+        if not (unsent := run.is_done.count(False)):
             return
         try:
             self._save(has_ended=False, after_ns=self._seen_ns)
-            run.imported_among(places)
-            self._send_all(progress.track(places, description="Sending"), waiting)
+            run.imported_among(self._unsent())
+            self._send_all(progress.track(self._unsent(), unsent, description="Sending"), waiting)
             for is_alone, groups in groupby(parents_first(waiting, self._parents), lambda each: len(each) == 1):
                 if is_alone:
                     self._send_all((place for [place] in groups), None)
@@ -303,22 +298,13 @@ class _Import:
     def _save(self, *, has_ended: bool, after_ns: int | None = None) -> None:
         if has_ended or not self._run.needs_last_record:
             record = self._run.record(has_ended=has_ended)
-            self._ask(SaveRecord(self._command, self.scope.hex(), record, self._rows.aliases, after_ns))
+            self._ask(SaveRecord(self._command, self._scope.hex(), record, self._rows.aliases, after_ns))
 
     def _ask(self, request: ImportRequest) -> ImportReply:
         return msgspec.convert(self._post("/imports", request, json_of(ImportReply)), ImportReply)
 
     def _post(self, path: str, body: object, shape: type[dict[str, Any]]) -> dict[str, Any]:
-        ends_s, reason = time.monotonic() + _PATIENCE_S, ""
-        while True:
-            try:
-                return self._client.post(path, body, shape)
-            except NotDone as error:
-                if isinstance(error, NoService) or time.monotonic() > ends_s:
-                    raise
-                if reason != (reason := error.message):
-                    warn(f"Retrying after line {self._line}: {reason}")
-            time.sleep(0.5)
+        return retried(lambda: self._client.post(path, body, shape), f" after line {self._line}")
 
     def _refuse(self, row: Row, code: str, detail: str) -> None:
         self.counts.refused += 1

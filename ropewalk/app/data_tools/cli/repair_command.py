@@ -26,7 +26,7 @@ from click.core import ParameterSource
 from msgspec.structs import replace
 from rich.progress import Progress
 
-from ropewalk.app.data_tools.cli.row_input import file_options, read_file, warn
+from ropewalk.app.data_tools.cli.row_input import file_options, read_file, retried, warn
 from ropewalk.app.data_tools.exports.etags import etags_file, read_etags
 from ropewalk.app.data_tools.imports.row_files import Row, RowReader
 from ropewalk.app.database.limits import REPAIR_UNDO_DAYS
@@ -49,7 +49,6 @@ from ropewalk.cli_toolkit.app_option import target_options
 from ropewalk.cli_toolkit.client import (
     CommandClient,
     Denied,
-    NoService,
     NotDone,
     Refusal,
     WrongService,
@@ -67,8 +66,8 @@ from ropewalk.console.cli import open_admin_client
 from ropewalk.core.codec import checksum
 
 _PATH: Final = "/console/repair"
-_PATIENCE_S: Final = 60.0
-"""How long one step is retried, through overload or a failover."""
+_WHOLE_SHARE: Final = 0.75
+"""A file with this share of a table's other fields counts as an export from which columns were removed."""
 
 _PREVIEW_LINES: Final = 10
 _VALUE_CHARS: Final = 80
@@ -112,7 +111,10 @@ class _Request(NamedTuple):
         if (file := etags_file(self.export or self.file.parent, table)).is_file():
             return file
         if self.export:
-            raise click.ClickException(f"{self.export} has no {file.name}. Export the table again.")
+            raise click.ClickException(
+                f"{self.export} lacks the hidden file {file.name}, so later changes can't be found. Export the table "
+                "again and repeat your edits in the new file, or use --overwrite."
+            )
         return None
 
     def checksum(self, table: TableDescription) -> str:
@@ -233,27 +235,18 @@ def _locate(client: CommandClient, url: str, app: str | None) -> tuple[str, str 
 
 def _send(client: CommandClient, path: str, app: str, reason: str, step: RepairStep | FindCopies) -> StepReply:
     body = msgspec.json.encode({"app": app, "reason": reason, "step": msgspec.json.encode(step).decode()})
-    ends_s, failure = time.monotonic() + _PATIENCE_S, ""
-    while True:
-        try:
-            response = client.exchange(path, body, media="application/json")
-        except Denied:
-            raise
-        except Refusal as refusal:
-            raise Refuse(refusal.name, refusal.message) from None
-        except WrongService as error:
-            raise WrongService(f"{error.message} Repairs need an app's node, with its console turned on.") from None
-        except NotDone as error:
-            if isinstance(error, NoService) or time.monotonic() > ends_s:
-                raise
-            if failure != (failure := error.message):
-                warn(f"Retrying: {failure}")
-            time.sleep(0.5)
-            continue
-        try:
-            return msgspec.json.decode(response.content, type=StepReply)
-        except ValueError as error:
-            raise foreign_response_error(response) from error
+    try:
+        response = retried(partial(client.exchange, path, body, media="application/json"))
+    except Denied:
+        raise
+    except Refusal as refusal:
+        raise Refuse(refusal.name, refusal.message) from None
+    except WrongService as error:
+        raise WrongService(f"{error.message} Repairs need an app's node, with its console turned on.") from None
+    try:
+        return msgspec.json.decode(response.content, type=StepReply)
+    except ValueError as error:
+        raise foreign_response_error(response) from error
 
 
 @contextmanager
@@ -351,10 +344,11 @@ def _check_columns(row: Row, table: TableDescription, *, may_be_stale: bool) -> 
     )
     if not given:
         raise click.ClickException("The rows have only their key. Add the fields to change, or use --delete.")
-    if may_be_stale and (row.is_exported or (given >= fields and len(fields) > 1)):
+    if may_be_stale and (row.is_exported or len(given & fields) >= max(2, _WHOLE_SHARE * len(fields))):
         raise click.ClickException(
-            "The file has whole rows, so it would undo all changes since it was written. Name the folder of its "
-            "export with --export, or keep only the key and the column to change, or use --overwrite."
+            "The file has rows as an export has them, so it would undo all changes since it was written. Name the "
+            "original folder of its export with --export, or keep only the key and the columns to change, or use "
+            "--overwrite."
         )
 
 

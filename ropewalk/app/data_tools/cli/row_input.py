@@ -1,18 +1,20 @@
-"""The files of `ropewalk import` and `ropewalk repair`: their options, and their rows.
+"""The common parts of `ropewalk import` and `ropewalk repair`: the options and rows of a file, and retries.
 
 Checked by: tests/app/test_import.py
 """
 
+import time
 from codecs import BOM_UTF8
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Final, get_args
+from typing import Final, TypeVar, get_args
 
 import click
 from rich.progress import Progress
 
 from ropewalk.app.data_tools.imports.row_files import Row, RowReader
 from ropewalk.app.database.rows.cells import Dialect
+from ropewalk.cli_toolkit.client import NoService, NotDone
 from ropewalk.cli_toolkit.input_files import (
     READ_ERRORS,
     encoding_option,
@@ -25,6 +27,11 @@ from ropewalk.cli_toolkit.input_files import (
 from ropewalk.cli_toolkit.options import stacked
 from ropewalk.cli_toolkit.terminal import say
 from ropewalk.text.decoding import split_lines
+
+T = TypeVar("T")
+
+_PATIENCE_S: Final = 60.0
+"""How long one request is retried, through overload or a failover."""
 
 
 def _as_renamed(_: click.Context, __: click.Parameter, given: Sequence[str]) -> dict[str, str]:
@@ -60,27 +67,32 @@ file_options: Final = stacked(
 
 def read_file(file: Path, reader: RowReader, encoding: str | None, progress: Progress) -> Iterator[Row]:
     """Yield the rows of a file, or of standard input."""
+
+    def lines() -> Iterator[str]:
+        return split_lines(read_text(file, encoding, lambda offset: progress.update(bar, completed=offset)))
+
     try:
+        bar = progress.add_task(file.name, total=source_of(file).stat().st_size or None)
         has_mark = next(read_chunks(file), b"").startswith(BOM_UTF8)
-        yield from reader.rows(_Lines(file, encoding, progress), has_byte_order_mark=has_mark)
     except READ_ERRORS as error:
         raise read_error(file, error) from error
+    yield from reader.rows(lines, has_byte_order_mark=has_mark)
+
+
+def retried(request: Callable[[], T], where: str = "") -> T:
+    """Return the result of a request that is safe to repeat. Print each new reason for a retry."""
+    ends_s, reason = time.monotonic() + _PATIENCE_S, ""
+    while True:
+        try:
+            return request()
+        except NotDone as error:
+            if isinstance(error, NoService) or time.monotonic() > ends_s:
+                raise
+            if reason != (reason := error.message):
+                warn(f"Retrying{where}: {reason}")
+        time.sleep(0.5)
 
 
 def warn(message: str) -> None:
     """Print a message on standard error."""
     say(message, err=True)
-
-
-class _Lines:
-    """The lines of a file, which each iteration reads again."""
-
-    def __init__(self, file: Path, encoding: str | None, progress: Progress) -> None:
-        self._file, self._encoding, self._progress = file, encoding, progress
-        self._bar = progress.add_task(file.name, total=source_of(file).stat().st_size or None)
-
-    def __iter__(self) -> Iterator[str]:
-        return split_lines(read_text(self._file, self._encoding, self._show))
-
-    def _show(self, offset: int) -> None:
-        self._progress.update(self._bar, completed=offset)

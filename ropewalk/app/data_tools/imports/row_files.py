@@ -104,12 +104,12 @@ class RowReader:
         self._reads_exact = EXACT not in ignored
         self._notation, self._warn = notation, warn
 
-    def rows(self, lines: Iterable[str], *, has_byte_order_mark: bool = False) -> Iterator[Row]:
+    def rows(self, lines: Callable[[], Iterable[str]], *, has_byte_order_mark: bool = False) -> Iterator[Row]:
         """Yield a file's rows. Raises Rejected, before the first, if the file as a whole doesn't fit the command.
 
-        `lines` is iterated several times.
+        `lines` reads the file from its start.
         """
-        beginning = list(islice(filter(None, map(str.strip, lines)), 3))
+        beginning = list(islice(filter(None, map(str.strip, lines())), 3))
         first = "".join(beginning[:1])
         if not first:
             raise Rejected("The file is empty.")
@@ -118,10 +118,10 @@ class RowReader:
         if first.startswith("{"):
             if self._notation.dialect:
                 raise Rejected("--dialect is for CSV, and this file is JSON Lines.")
-            return self._json_rows(lines)
+            return self._json_rows(lines())
         if first.startswith(("#", "//", "```")) and any(line.startswith('{"') for line in beginning[1:3]):
             raise Rejected("JSON Lines has no comments or fences. Remove the lines that are not objects.")
-        table = self._table_in(lines)
+        table = self._table_in(lines())
         header, notation = table.header, self._notation._replace(delimiter=table.delimiter)
         if notation.dialect == "spreadsheet" or self._is_saved_export(header):
             notation = notation._replace(marks="remove")
@@ -134,7 +134,7 @@ class RowReader:
                 notation = notation._replace(dialect="spreadsheet")
         if notation.dialect == "export":
             self._admit_extras(header := list(map(unmarked, header)))
-        return self._csv_rows(lines, table, header, self._names(header, line=table.line), notation)
+        return self._csv_rows(lines(), table, header, self._names(header, line=table.line), notation)
 
     def selected(
         self,
@@ -231,9 +231,6 @@ class RowReader:
         [dialect] = {each.dialect for each in notations.values()}
         is_verbatim, is_exported = dialect != "spreadsheet", dialect == "export" or EXACT in header
         may_be_exported = self._has_validated_fields(header)
-        if may_be_exported and dialect == "postgresql" and not self._is_saved_export(header):
-            self._warn("If this is a renamed `export --raw`, validators run a second time. See `Stored[YourRow]`.")
-            may_be_exported = False
         for row in table.rows(
             is_verbatim=is_verbatim, trusts_quotes=dialect == "export" or bool(self._notation.dialect)
         ):

@@ -88,8 +88,7 @@ class ImportRun:
     def __init__(self, keys: RowKeys, find: Callable[[list[str]], set[str]]) -> None:
         self._keys, self._find, self._places = keys, find, range(len(keys))
         self._record = ImportRecord(rows=len(keys), scope=keys.scope.hex())
-        self._samples = array("Q")
-        self._content, self._order = self._sums(self._places, self._samples.append)
+        self._content, self._order = self._sums(self._places)
         self._lists_all_refused = True
         self._is_accepted = bytearray(b"\1") * len(keys)
         self._was_imported = bytearray(len(keys))
@@ -105,14 +104,18 @@ class ImportRun:
         """Return True if `imported_among` has found a row."""
         return self._was_imported[place] == _YES
 
-    def imported_among(self, places: Sequence[int]) -> Sequence[int]:
+    def imported_among(self, places: Iterable[int]) -> Sequence[int]:
         """Return the places of the rows that the app remembered when this run first asked."""
-        unknown = (each for each in places if self._was_imported[each] == _UNKNOWN and self._keys[each])
-        while page := {self.key_at(each): each for each in islice(unknown, KEYS_MAX)}:
-            remembered = self._find([*page])
-            for key, place in page.items():
+        imported, places = array("I"), iter(places)
+        while page := [*islice(places, KEYS_MAX)]:
+            keys = {
+                self.key_at(each): each for each in page if self._was_imported[each] == _UNKNOWN and self._keys[each]
+            }
+            remembered = self._find([*keys])
+            for key, place in keys.items():
                 self._was_imported[place] = _YES if key in remembered else _NO
-        return array("I", filter(self.was_imported, places))
+            imported.extend(filter(self.was_imported, page))
+        return imported
 
     def has_most_of(self, record: ImportRecord) -> bool:
         """Return True if this file has nearly all rows that a run has imported."""
@@ -179,8 +182,11 @@ class ImportRun:
         self.needs_last_record = True
 
     def _sampled(self, sample: Iterable[int]) -> list[int]:
-        places = compress(self._places, map({*sample}.__contains__, self._samples))
+        places = compress(self._places, map({*sample}.__contains__, map(self._sample_at, self._places)))
         return [each for each in places if self._keys[each]]
+
+    def _sample_at(self, place: int) -> int:
+        return _number_of(self._keys[place]) >> _SAMPLE_SHIFT
 
     def _ask(self, repeated: Sequence[int]) -> None:
         if repeated:
@@ -205,19 +211,18 @@ class ImportRun:
 
     def record(self, *, has_ended: bool) -> ImportRecord:
         """Return the record to save. Until the run has ended, its sample is the first row that is sent."""
-        record, accepted = self._record, compress(self._samples, self._is_accepted)
+        record, accepted = self._record, map(self._sample_at, compress(self._places, self._is_accepted))
         record.content, record.order = f"{self._content:x}", f"{self._order:x}"
         record.has_ended = has_ended and self._lists_all_refused
         record.sample = nsmallest(SAMPLE_ROWS, accepted) if has_ended else [*islice(accepted, 1)]
         return record
 
-    def _sums(self, places: Iterable[int], note: Callable[[int], None] = lambda _: None) -> tuple[int, int]:
+    def _sums(self, places: Iterable[int]) -> tuple[int, int]:
         """Return the checksums of some rows. They are sums, so that a refused row can be taken out."""
         content = order = 0
         for place in places:
             content += (number := _number_of(self._keys[place]))
             order += number * (place + 1)
-            note(number >> _SAMPLE_SHIFT)
         return content % _MODULUS, order % _MODULUS
 
 

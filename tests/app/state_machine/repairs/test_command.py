@@ -1,8 +1,10 @@
 """`ropewalk repair` on a running node."""
 
 import json
+import shutil
 from datetime import timedelta
 from decimal import Decimal
+from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
@@ -124,6 +126,22 @@ def test_a_repair_from_an_export_skips_the_rows_that_have_changed_since(served, 
         assert served.totals() == {7, 13}
     repair(moved, "--overwrite", code=0)
     assert served.totals() == {13}
+
+
+def test_stored_etags_are_read_and_a_mailed_export_without_them_is_refused(served, tmp_path):
+    def repair(*options):
+        return served.cli("repair", "Invoice", "--file", file, *options, "--reason", "a test", "--yes", code=1)
+
+    # A spreadsheet has dropped the export's mark, and its user two columns.
+    rows = "".join(f"{id_},0,,,13,false,\n" for id_ in range(3))
+    (file := tmp_path / "mailed.csv").write_text(f"id,customer,parent,payer,total,is_paid,note\n{rows}")
+    assert "original folder" in repair()
+    assert "repeat your edits" in repair("--export", tmp_path)
+    assert served.totals() == {Decimal("12.50")}
+    # The sample is of an export with the invoices 0 and 1.
+    shutil.copy(Path(__file__).parents[2] / "stored/Invoice.etags", tmp_path / ".Invoice.etags")
+    assert "line 4: row_changed" in repair()
+    assert [each.id for each in served.all_invoices.call_sync() if each.total == 13] == [0, 1]
 
 
 def test_a_value_that_floating_point_makes_wrong_is_refused(served):

@@ -123,6 +123,9 @@ def test_encoded_fields_stay_encoded_in_them():
 def test_a_stored_repair_is_undone_and_a_stored_import_is_recognized(tmp_path):
     """The sample has `repaired`, and the record of an import of three rows whose second was refused."""
 
+    class Keys(str):
+        scope = b""
+
     async def load():
         engine = open_engine(f"sqlite:{tmp_path}")
         await restore(read_backup(Path(__file__).parents[2] / "stored/repairs.backup"), engine, on_part=len)
@@ -133,9 +136,9 @@ def test_a_stored_repair_is_undone_and_a_stored_import_is_recognized(tmp_path):
         assert admin.call("all_invoices") == [Invoice(id_, note=MARKER) for id_ in range(4)]
         call = Call(IMPORT, b'{"type": "read", "command": "load", "name": "sample"}')
         reply, _ = wait_on_loop(partial(send_built_in, admin.node, call, NO_ID, None))
-        run = ImportRun("abc", lambda _: set())
+        run = ImportRun(Keys("abc"), lambda _: set())
         run.follow(msgspec.json.decode(reply, type=ImportReply).record, 0, Intent.UNKNOWN)
-        assert run.done == {0, 2}
+        assert list(run.is_done) == [1, 0, 1]
 
     asyncio.run(load())
     play(story, engine=f"sqlite:{tmp_path}", run=asyncio.run, clock_ns=lambda: WRITTEN_NS)
