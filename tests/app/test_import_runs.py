@@ -124,7 +124,9 @@ def test_keys_count_equal_rows_and_take_little_memory():
         finally:
             tracemalloc.stop()
 
-    assert peak(16_000) - peak(6_000) < 10_000 * 12
+    # The first run also fills the caches of the interpreter.
+    _, small, large = map(peak, (4_000, 4_000, 14_000))
+    assert large - small < 10_000 * 12
 
 
 def test_a_stored_record_is_read():

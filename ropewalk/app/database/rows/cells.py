@@ -42,6 +42,7 @@ _ROUNDED: Final = re.compile(r"-?[1-9][.,][0-9]{4,5}E\+[1-9][0-9]")
 
 _CLOSING_QUOTE: Final = re.compile(r"'(?!\w)")
 _DIFFER_IN_SQL: Final = frozenset(("boolean", "duration", "array", "object", "decimal"))
+_PLAIN_DATE: Final = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}")
 _SECONDS: Final = re.compile(r"-?[0-9]{1,14}(?:\.[0-9]+)?")
 
 
@@ -347,6 +348,8 @@ def _number(text: str, notation: Notation, *, is_whole: bool = False) -> Decimal
 
 def _moment(text: str, notation: Notation, *, has_time: bool) -> str:
     """Return a date, or a date and a time, in RFC 3339's form."""
+    if not has_time and _PLAIN_DATE.fullmatch(text):
+        return text
     moment = iso_moment(text, notation.date_order, dotted_order=None if notation.has_months_first else "dmy")
     if has_time:
         return moment

@@ -8,7 +8,7 @@ Checked by: tests/systems/logistics/cli/test_position_files.py
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import UTC, datetime, tzinfo
-from itertools import chain, dropwhile
+from itertools import chain, dropwhile, islice
 from typing import Any, Final, NamedTuple
 from unicodedata import normalize
 from xml.parsers import expat
@@ -31,7 +31,8 @@ _PLAIN_NUMBER: Final = re.compile(r"-?[0-9]{1,20}(?:\.[0-9]{1,20})?")
 _MISSING: Final = frozenset(("", "-", "na", "n/a", "nan", "null", "none", "#n/a"))
 _CLOCK: Final = re.compile(r"[0-9]{1,2}:[0-9]{2}")
 _EPOCH: Final = re.compile(r"[0-9]{9,19}(\.[0-9]*)?")
-_LOCAL_TIME: Final = re.compile(r'-[0-9]{2}[T ][0-9:.]+(?:"|$)')
+_LOCAL_TIME: Final = re.compile(r'-[0-9][0-9][T ][0-9:.]++(?:"|$)')
+_BLOCK_LINES: Final = 1_000
 _GPX_FIELDS: Final = frozenset(("time", "ele", "speed", "course", "accuracy"))
 
 
@@ -53,13 +54,24 @@ def lines_in(read: Callable[[], Iterator[str]], defaults: Defaults) -> tuple[Ite
     if first.startswith("<"):
         return _converted(lambda: _gpx(read()), defaults._replace(zone=defaults.zone or UTC)), False
     if _ndjson_record(first or "{}") is not None:
-        records = (_ndjson_record(line) or {} for line in filter(_LOCAL_TIME.search, read()))
-        if defaults == Defaults() and not any(_LOCAL_TIME.search(_time_text(each)) for each in records):
-            return (line.rstrip("\r\n").removeprefix("\ufeff").encode() + b"\n" for line in read()), True
+        if defaults == Defaults() and not any(map(_has_local_time, _blocks(read()))):
+            return map(str.encode, _blocks(read())), True
         return _converted(lambda: _ndjson(read()), defaults), False
     if first.startswith(("{", "[")):
         return _converted(lambda: _json(_decoded("".join(read()), "The file"), "the file"), defaults), False
     return _converted(lambda: _csv(read()), defaults), False
+
+
+def _blocks(lines: Iterator[str]) -> Iterator[str]:
+    """Join lines, with plain ends and without byte-order marks. Blocks are faster to search and encode."""
+    while block := "".join(islice(lines, _BLOCK_LINES)):
+        block = block.replace("\r\n", "\n").replace("\r", "\n").replace("\n\ufeff", "\n").removeprefix("\ufeff")
+        yield block if block.endswith("\n") else f"{block}\n"
+
+
+def _has_local_time(block: str) -> bool:
+    lines = filter(_LOCAL_TIME.search, block.split("\n")) if _LOCAL_TIME.search(block) else ()
+    return any(_LOCAL_TIME.search(_time_text(_ndjson_record(line) or {})) for line in lines)
 
 
 def _ndjson_record(line: str) -> dict[str, Any] | None:
