@@ -5,11 +5,20 @@ from contextlib import suppress
 import pytest
 
 from ropewalk import Refuse
+from ropewalk.app.database.store.schema import decode_schema, prefix_of
 from ropewalk.app.state_machine.deploys import migrations
 from ropewalk.errors import NotAccepted
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
 from tests.app.state_machine.spanning_commands.test_deploys import release
+
+SAMPLE = bytes.fromhex(
+    "81a67461626c657381a3526f7786a66e756d62657201a36b657991a26964a66669656c647380a7696e646578657381a762795f736561"
+    "7484a66e756d62657202aa646566696e6974696f6ea0a869735f7265616479c2a969735f756e69717565c3a86261636b66696c6c81a9"
+    "6f62737461636c65739184a36b6579c4016ba6726561736f6ea0a7696e646578657391a762795f73656174aa6475706c696361746573"
+    "91c410c149c481eae87efd166fd6a0c42cefd5aa6475706c69636174657391c410c149c481eae87efd166fd6a0c42cefd5"
+)
+"""A stored schema whose unique index has met the value `seat 7` twice."""
 
 
 def test_a_write_during_the_build_can_t_take_a_value_that_the_pass_has_not_reached(monkeypatch):
@@ -62,3 +71,9 @@ def test_a_new_index_answers_only_once_a_row_that_it_can_t_index_is_replaced(par
         new.put.call_sync(0, 0, 5)
         test.advance(seconds=20)
         assert [new.holder.call_sync(0, seat) for seat in (0, 1, 5)] == [None, 1, 0]
+
+
+def test_the_stored_sample_keeps_its_duplicate_value_taken():
+    table = decode_schema(SAMPLE).tables["Row"]
+    assert table.backfill.obstacles[0].duplicates == table.duplicates
+    assert [table.may_be_taken("by_seat", prefix_of(9) + each) for each in (b"seat 7", b"seat 8")] == [True, False]
