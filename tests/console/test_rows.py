@@ -18,6 +18,7 @@ from ropewalk.app.data_tools.console.row_edits import unmasked
 from ropewalk.app.data_tools.console.tables import ROWS_PAGE
 from ropewalk.app.database.store.keys import encode_key
 from ropewalk.app.node.local_backend import EmbeddedBackend
+from ropewalk.app.state_machine.deploys import migrations
 from ropewalk.app.state_machine.execution.repairs import REPAIR
 from ropewalk.console.masking import HIDDEN, masked
 from tests.access import test_console as guarded
@@ -28,6 +29,7 @@ from tests.console.consoles import JSON, consoled, form_of
 from tests.console.test_browser import AXE, arrive, go_to, press
 from tests.requirements import script
 from tests.systems.logistics.map.browser import opened as browser_at
+from tests.waiting import until
 
 Escaped = Annotated[str, AfterValidator(html.escape)]
 
@@ -256,7 +258,9 @@ def test_the_next_page_of_an_index_is_refused_after_a_deploy_has_changed_it(monk
     asyncio.run(main())
 
 
-def test_rows_that_the_code_cannot_read_are_repaired(tmp_path):
+def test_rows_that_the_code_cannot_read_are_repaired(tmp_path, monkeypatch):
+    monkeypatch.setattr(migrations, "BACKFILL_RETRY_S", 1)
+
     async def main():
         old, url = books(), f"sqlite:{tmp_path}"
         async with old.app.open(url):
@@ -269,8 +273,11 @@ def test_rows_that_the_code_cannot_read_are_repaired(tmp_path):
             assert listed["rows"][:2] == [None, None]
             assert "Not migrated" in await repair(http, "edit", listed["links"][0], cents=4)
             await repair(http, "delete", listed["links"][1])
-            rows = (await opened.data("/tables/books/Account", index="inverse"))["rows"]
-            assert rows == [{"id": 0, "cents": 4}, {"id": 2, "cents": 1}]
+
+            async def indexed():
+                return (await opened.data("/tables/books/Account", index="inverse"))["rows"]
+
+            assert await until(indexed) == [{"id": 0, "cents": 4}, {"id": 2, "cents": 1}]
 
     asyncio.run(main())
 
