@@ -120,7 +120,7 @@ def _of_access(access: "AccessFolder | None") -> Iterator[Risk]:
         yield Risk(
             "no_access",
             "There is no access control.",
-            "Anybody who reaches the port can read, change and download all data.",
+            "Anybody who reaches the port can read and change all data.",
             "Run `ropewalk access init`, and start with --access. In Python, pass `access=`.",
         )
         return

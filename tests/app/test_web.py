@@ -253,3 +253,17 @@ def test_a_split_of_an_app_in_together_is_refused_with_the_reason():
     with local(api) as client:
         client.headers.update(AS_OPERATOR)
         assert "together=" in client.post("/ops/cluster/split", json={"service": "second", "partitions": 2}).text
+
+
+@pytest.mark.parametrize("restriction", [{"needs": "admin"}, {"owner": {"member": "id"}}])
+def test_the_router_refuses_a_restricted_function_if_nothing_identifies_callers(restriction):
+    app = App("club")
+
+    @app.command(**restriction)
+    def expel(id: str) -> None: ...
+
+    api = FastAPI(lifespan=app.lifespan("memory:"))
+    api.include_router(app.router(expel))
+    with local(api) as client:
+        refused = client.post("/commands/expel", json={"id": "ada"})
+    assert (refused.status_code, "request.state.caller" in refused.text) == (403, True)

@@ -275,3 +275,8 @@ def test_two_services_of_one_name_are_refused() -> None:
     done = ropewalk("serve", SERVICE, "tests.cli.served:WRONG", "--port", "0")
     assert done.returncode == 1
     assert "two services named 'counters'" in done.stderr
+
+
+def test_workers_with_no_access_do_not_take_open_data_for_secured(tmp_path: Path) -> None:
+    with running("serve", SERVICE, "--engine", f"sqlite:{tmp_path}", "--workers", "2", "--no-access") as served:
+        assert "secured" not in httpx.get(f"{served.url}/health").text

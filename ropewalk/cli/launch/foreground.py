@@ -171,9 +171,7 @@ def run_services(
     serving fails.
     """
     with reporting():
-        # An invalid variable is reported once, and before anything is stored.
-        Budgets()
-        own_key()
+        Budgets()  # An invalid variable is reported once, and before anything is stored.
         set_cache_budget(place.cache_mb, workers=place.workers)
         for add_feature in place.features:
             services = [add_feature(services[0]), *services[1:]]

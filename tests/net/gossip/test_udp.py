@@ -225,6 +225,7 @@ def test_the_members_are_counted_while_there_is_one() -> None:
         ({"name": "two words"}, "Invalid name"),
         ({"url": "u" * 600}, "512 is most"),
         ({"host": "0.0.0.0"}, "Set `advertise`"),
+        ({"host": "0.0.0.0", "advertise": "127.0.0.1"}, "no_access=True"),
         ({"join": ["a:b"]}, "Use HOST, HOST:PORT"),
         ({"join": ["http://a:1"]}, "Use HOST, HOST:PORT"),
         ({"join": [""]}, "Use HOST, HOST:PORT"),

@@ -75,6 +75,7 @@ def test_cutting_a_link_waits_for_a_peer_that_starts_later() -> None:
         (["--site", "north", "--sites", "3"], "Leave out --site"),
         (["--site", "north/1"], "Invalid site name"),
         (["--site", "north", "--peer", "south"], "Invalid URL"),
+        (["--site", "north", "--peer", "http://south.invalid"], "ropewalk sites keys"),
     ],
 )
 def test_options_that_do_not_fit_are_refused(words: list[str], told: str) -> None:
