@@ -35,6 +35,7 @@ _DELIMITERS: Final = ",;\t|"
 _LINE_END: Final = re.compile(r"\r\n?|\n")
 _COMMENT: Final = re.compile(r"#(?![0-9])|```$")
 _FIGURE: Final = re.compile(r"[-+\u2212]?[$€£¥]?[0-9][0-9.,'\s]*[$€£¥]?")
+_CURRENCY: Final = re.compile(r"[A-Z]{3}|[$€£¥]")
 _TOTALS: Final = frozenset(
     f"{kind}{word}{colon}"
     for kind in ("", "grand ", "sub", "sub-")
@@ -137,8 +138,8 @@ class CsvTable:
             is_comment = len(cells) == 1 and _COMMENT.match(label) and (width > 1 or label == "```")
             if not label or is_comment or (cells[-1].lower() in self._name_set and self._is_header(row)):
                 return CsvRow(row.line, row.text, [])
-            if label.lower() in _TOTALS and (others := [*filter(None, cells)][1:]):
-                row.problem = "This looks like a row of totals. Remove it." * all(map(_FIGURE.fullmatch, others))
+            if label.lower().partition(" (")[0] in _TOTALS and _are_totals([*filter(None, cells)][1:]):
+                row.problem = "This looks like a row of totals. Remove it."
         if self._reordered_line:
             row.problem = f"Line {self._reordered_line} has the columns in another order. Import that part alone."
         if len(cells) == width:
@@ -191,6 +192,11 @@ def _rank(cells: list[str], score: Callable[[list[str]], int]) -> float:
     """Rank a line as the header. One of only known names is no title, even if a later line has more."""
     known = score(cells)
     return inf if known == len(cells) > 1 else known
+
+
+def _are_totals(cells: list[str]) -> bool:
+    figures = [cell for cell in cells if not _CURRENCY.fullmatch(cell)]
+    return bool(figures) and all(map(_FIGURE.fullmatch, figures))
 
 
 def _records(lines: list[str], delimiter: str) -> list[list[str]]:

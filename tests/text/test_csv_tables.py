@@ -29,7 +29,9 @@ def test_a_file_is_read_as_people_save_it(text: str) -> None:
     assert read(text) == CLEAN
 
 
-@pytest.mark.parametrize("row", ["9,Smith, Jo,", "9,Jo", "9,Jo,a,b", '9,"Jo"x,', '9,"Jo,', "Total,,$1 200.50"])
+@pytest.mark.parametrize(
+    "row", ["9,Smith, Jo,", "9,Jo", "9,Jo,a,b", '9,"Jo"x,', '9,"Jo,', "Total,,$1 200.50", "TOTAL (2 rows),3.00,EUR"]
+)
 def test_a_damaged_row_is_refused_and_the_others_are_read(row: str) -> None:
     assert read(f'id,name,note\n1,Ada,\n{row}\n2,27" monitor,x\n3,Cy,\n') == [CLEAN[0], 3, *CLEAN[1:]]
 

@@ -66,7 +66,7 @@ from ropewalk.console.cli import open_admin_client
 from ropewalk.core.codec import checksum
 
 _PATH: Final = "/console/repair"
-_WHOLE_SHARE: Final = 0.75
+_WHOLE_SHARE: Final = 2 / 3
 """A file with this share of a table's other fields counts as an export from which columns were removed."""
 
 _PREVIEW_LINES: Final = 10
