@@ -149,7 +149,7 @@ def define(name, hint):
         TABLES[type(row)].put(row)
 
     put.__name__ = name
-    app.command(put)
+    app.command(needs="write")(put)
 
 
 for kind in ROWS:

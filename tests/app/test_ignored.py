@@ -26,12 +26,12 @@ def _forget_warnings():
     warn_once.cache_clear()
 
 
-def test_a_private_attribute_that_is_not_sent_is_named_once(caplog):
+def test_a_private_attribute_that_would_not_be_sent_is_named():
     returned(list[Session], [session := Session()])
-    assert not caplog.messages
     session._token = "secret"
-    returned(list[Session], [session, session])
-    assert (caplog.text.count("`_token` of Session"), "secret" in caplog.text) == (1, False)
+    with pytest.raises(AppUsageError, match="`_token` of Session") as raised:
+        returned(list[Session], [session])
+    assert "secret" not in str(raised.value)
 
 
 def test_a_call_is_refused_if_it_reads_a_lost_private_attribute_that_is_no_cache():
@@ -57,12 +57,11 @@ def test_a_call_is_refused_if_it_reads_a_lost_private_attribute_that_is_no_cache
             pay.call_sync([cart])
 
 
-def test_a_result_that_loses_maxlen_is_reported(caplog):
+def test_a_result_has_the_maxlen_that_its_type_gives_it():
     bounded = Annotated[deque[int], AfterValidator(lambda items: deque(items, 2))]
     for hint, maxlen in (bounded, 2), (deque[int], None):
         row_type = class_of("pydantic", "Row", {"x": hint})
         assert returned(row_type, row_type(x=deque([1], 2))).x.maxlen == maxlen
-        assert ("maxlen" in caplog.text) == (maxlen is None)
 
 
 def test_an_unset_field_does_not_shift_an_array():
@@ -71,20 +70,19 @@ def test_an_unset_field_does_not_shift_an_array():
         RowCodec(pair).dump(pair(msgspec.UNSET, 5))
 
 
-def test_stored_inside_another_type_is_reported(caplog):
-    returned(list[Stored[Session]], [])
-    assert "`Stored` has no effect" in caplog.text
+def test_stored_inside_another_type_is_refused():
+    with pytest.raises(AppUsageError, match="`Stored` as a parameter's whole type"):
+        returned(list[Stored[Session]], [])
 
 
-def test_a_stored_row_without_a_stated_permission_is_reported(caplog):
+def test_a_stored_row_without_a_stated_permission_is_refused():
     def restore(row: Stored[Session]) -> int:
         return row.id
 
     app = App("restores")
     assert app.command(name="stated", needs="admin")(restore).needs == "admin"
-    assert not caplog.text
-    assert app.command(restore).needs == "write"
-    assert "skips validators" in caplog.text
+    with pytest.raises(AppUsageError, match="skips validators"):
+        app.command(restore)
 
 
 def test_rows_that_a_new_hook_refuses_are_named_until_they_are_corrected():

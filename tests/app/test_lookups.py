@@ -64,7 +64,7 @@ def lookups(hint, stored, given, partitions):
         (int | str, 7, "7", 0),
         (Decimal, Decimal("-1.1"), "-1.10", 1),
         (str, "7", 7, 1),
-        (UUID, ID, 7, 0),
+        (UUID, ID, 7, "invalid_key"),
         (str, str(ID), ID, 1),
         (UUID, ID, str(ID), 1),
         (UUID, ID, "new", 0),

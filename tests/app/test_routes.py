@@ -7,7 +7,6 @@ import pytest
 from pydantic import AliasChoices, BaseModel, Field
 
 from ropewalk import Refuse
-from ropewalk.app.database.rows.ignored import warn_once
 from ropewalk.http.application import Edge, document_of
 from tests import patient_httpx as httpx
 from tests.app.bank import KINDS, bank, row_type
@@ -68,22 +67,24 @@ def test_the_document_has_the_schemas_of_arguments_and_results(kind):
 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize(
-    ("given", "is_logged"),
+    ("given", "is_refused"),
     [
-        *(({name: 5}, True) for name in ("ammount", "AMOUNT", "maonut")),
+        *(({name: 5}, True) for name in ("ammount", "AMOUNT", "amuont")),
         *((given, False) for given in ({"amount": 5, "ammount": 6}, {"comment": "new"}, {})),
     ],
 )
-def test_a_misspelt_field_is_logged_once_if_the_real_one_gets_its_default(kind, given, is_logged, caplog):
-    warn_once.cache_clear()
+def test_a_misspelt_field_is_refused_if_the_real_one_would_get_its_default(kind, given, is_refused):
     app, refund_type = bank(kind).app, row_type(kind, "Refund", order=int, amount=(int, 100))
 
     @app.command
     def refund(refunds: dict[str, list[refund_type | None]]) -> None: ...
 
     body = msgspec.json.encode({"refunds": {"ammount": [None, {"order": 1, **given}]}})
-    assert [refund.call_from(body).name for _ in range(2)] == ["refund"] * 2
-    assert caplog.text.count("Did you mean `amount`") == is_logged
+    if is_refused:
+        with pytest.raises(Refuse, match="Did you mean `amount`"):
+            refund.call_from(body)
+    else:
+        assert refund.call_from(body).name == "refund"
 
 
 @pytest.mark.parametrize("forbids", [True, False])

@@ -3,6 +3,7 @@
 import dataclasses
 import html
 import random
+from contextlib import nullcontext
 from datetime import date, datetime
 from decimal import Decimal
 from typing import Annotated
@@ -14,12 +15,10 @@ import sqlmodel
 from pydantic import AfterValidator, BaseModel, Field, field_validator, model_validator
 
 from ropewalk import App, Refuse
-from ropewalk.app import Stored
-from ropewalk.app.database.rows.ignored import warn_once
+from ropewalk.app import AppUsageError, Stored
 from ropewalk.app.node.serving.revalidation import check_exported
 from tests.app.test_deploys import machine_of, version
 from tests.app.test_row_types import Escaped, class_of, table_of
-from tests.app.test_value_origins import returned
 
 pytestmark = pytest.mark.filterwarnings("ignore::pydantic.PydanticDeprecatedSince20")
 
@@ -271,13 +270,6 @@ def test_a_struct_that_was_stored_without_its_validator_is_kept_and_reported():
         assert "such as 1." in machine_of(test).warnings[0]
 
 
-def test_stored_inside_a_list_refuses_a_second_transformation_of_a_struct():
-    note = class_of("struct", "Note", {"text": Escaped})
-    assert returned(list[Stored[note]], [{"text": "a"}])[0].text == "a"
-    with pytest.raises(Refuse, match="Stored"):
-        returned(list[Stored[note]], [{"text": "&amp;"}])
-
-
 class Seat(sqlmodel.SQLModel, table=True):
     __table_args__ = (
         sqlmodel.UniqueConstraint("row", "place"),
@@ -291,20 +283,18 @@ class Seat(sqlmodel.SQLModel, table=True):
 
 
 @pytest.mark.parametrize("taken", [{"code": "a"}, {"holder": "ada"}, {"place": 1}])
-def test_the_unique_columns_of_sqlmodel_are_enforced(taken, caplog):
-    warn_once.cache_clear()
-    with table_of(Seat) as (table, do, _):
+def test_the_unique_columns_of_sqlmodel_are_enforced(taken):
+    with table_of(Seat, unenforced=["first_rows"]) as (table, do, _):
         do(lambda: [table.add(each) for each in (Seat(id=1), Seat(id=2, **taken))])
         for change in (lambda: do(**taken), lambda: do(lambda: table.add(Seat(id=3, **taken)))):
             with pytest.raises(Refuse, match="unique index"):
                 change()
-    assert ["first_rows" in each for each in caplog.messages] == [True]
 
 
 @pytest.mark.parametrize("partitions", [1, 3])
 def test_stored_duplicates_of_a_unique_column_are_read_and_reported(partitions):
     first, new = version(("code", str | None)), App("shop")
-    seats = new.table(Seat, name=first.table.definition.name)
+    seats = new.table(Seat, name=first.table.definition.name, unenforced=["first_rows"])
     seats.unique("holder")
 
     @new.command
@@ -339,9 +329,10 @@ class Checked(sqlmodel.SQLModel, table=True):
     rate: float = sqlmodel.Field(0.1, sa_column_args=[sqlmodel.CheckConstraint("rate <= 0.1")])
 
 
-def test_check_constraints_that_compare_numbers_are_enforced_and_others_are_named(caplog):
-    warn_once.cache_clear()
-    with table_of(Checked) as (table, do, read):
+def test_check_constraints_that_compare_numbers_are_enforced_and_others_are_named():
+    with pytest.raises(AppUsageError, match="OR id = 1"), table_of(Checked):
+        pass
+    with table_of(Checked, unenforced=["sold / 2 = 7 OR id = 1"]) as (table, do, read):
         with pytest.raises(Refuse, match="sold<=capacity`"):
             do(lambda: table.add(Checked(sold=11)))
         do(lambda: table.add(Checked(sold=10)))
@@ -350,7 +341,6 @@ def test_check_constraints_that_compare_numbers_are_enforced_and_others_are_name
                 do(**change)
         do(sold=11, seats=None)
         assert read().sold == 11
-    assert ["OR id = 1" in each for each in caplog.messages] == [True]
 
 
 class Stay(sqlmodel.SQLModel, table=True):
@@ -371,31 +361,28 @@ class Stay(sqlmodel.SQLModel, table=True):
     code: str = sqlmodel.Field("a", sa_type=sqlmodel.String(collation="NOCASE"))
 
 
-def test_check_constraints_on_texts_nulls_dates_and_sums_hold_when_a_command_returns(caplog):
-    warn_once.cache_clear()
-    with table_of(Stay) as (table, do, read):
+def test_check_constraints_on_texts_nulls_dates_and_sums_hold_when_a_command_returns():
+    with table_of(Stay, unenforced=["code = 'A'", "one_open", "one_paid"]) as (table, do, read):
         do(lambda: setattr(table.add(Stay(state="")), "state", "open"))
         for change in {"state": "x"}, {"state": "paid"}, {"leaves": date(2027, 1, 1)}, {"refund": 0.21}:
             with pytest.raises(Refuse, match="CHECK"):
                 do(**change)
         do(state="paid", paid_at=datetime.fromisoformat("2027-01-01T00:00Z"))
         assert read().state == "paid"
-    assert ["code = 'A'" in each for each in caplog.messages if "CheckConstraint" in each] == [True]
 
 
 @pytest.mark.parametrize("states", [["open"], ["open", "paid"]])
-def test_partial_unique_indexes_are_named_until_all_are_declared(states, caplog):
-    warn_once.cache_clear()
-    stays = (app := App("hotel")).table(Stay)
+def test_partial_unique_indexes_are_named_until_all_are_declared(states):
+    stays = (app := App("hotel")).table(Stay, unenforced=["code = 'A'"])
     for state in states:
         stays.unique("code", name=state, where=lambda row, state=state: row.state == state)
-    with app.test():
-        assert ("one_paid" in caplog.text) == ("paid" not in states)
+    with nullcontext() if "paid" in states else pytest.raises(AppUsageError, match="one_paid"), app.test():
+        assert "paid" in states
 
 
 def test_a_stored_row_that_breaks_a_check_constraint_is_read_and_reported():
     first, new = version(("sold", int)), App("shop")
-    shows = new.table(Checked, name=first.table.definition.name)
+    shows = new.table(Checked, name=first.table.definition.name, unenforced=["sold / 2 = 7 OR id = 1"])
     with first.app.test() as test:
         first.do(lambda: first.table.add(first.row(1, 11)))
         test.restart(new)

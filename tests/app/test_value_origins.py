@@ -119,7 +119,7 @@ def test_an_argument_that_is_changed_before_and_after_the_call_is_validated_once
 )
 def test_a_sqlmodel_table_is_validated_once_as_row_argument_and_result(make):
     fields = {"fullName": "&", "born": "2020-01-02"}
-    with table_of(Member) as (table, do, read):
+    with table_of(Member, references={"club": None}) as (table, do, read):
         do(lambda: table.add(Member(**fields) if make is dict else make(fields)))
         found = [read()]
     found += [each for _, each in received(Member, [make(fields)])]
@@ -197,8 +197,8 @@ def test_a_result_does_not_lose_the_zone_of_a_time():
         returned(list[time], [time(9, tzinfo=PRAGUE)])
 
 
-def test_a_parameter_of_any_type_gets_json_data():
-    assert {each["day"] for _, each in received(dict[str, Any], [{"day": date(2020, 1, 2)}])} == {"2020-01-02"}
+def test_a_parameter_of_any_type_keeps_its_types():
+    assert {each["day"] for _, each in received(dict[str, Any], [{"day": date(2020, 1, 2)}])} == {date(2020, 1, 2)}
 
 
 @pytest.mark.parametrize("bound", [Field(max_length=1), msgspec.Meta(max_length=1)])

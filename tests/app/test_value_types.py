@@ -9,7 +9,6 @@ from pydantic import BaseModel, field_validator
 from ropewalk import App, Flow, Refuse
 from ropewalk.access import Caller
 from ropewalk.app import Stored
-from ropewalk.app.database.rows.ignored import warn_once
 from tests.app.test_row_types import KINDS, Escaped, class_of
 from tests.app.test_value_origins import received, returned
 
@@ -89,20 +88,19 @@ class Offer(BaseModel):
 
 
 @pytest.mark.parametrize(
-    ("hint", "answer", "outcome", "warns"),
+    ("hint", "answer", "outcome"),
     [
-        (Decimal, Decimal("1.10"), Decimal("1.10"), False),
-        (list[Offer], [Offer(price=2)], [Offer(price=2)], False),
-        (Offer, {"price": "much"}, "invalid_answer", False),
-        (Offer, None, None, False),
-        (Any, {"a": [1]}, {"a": [1]}, False),
-        (Any, Decimal("1.10"), "1.10", True),
-        (dict, {"a": Decimal(1)}, {"a": "1"}, True),
+        (Decimal, Decimal("1.10"), Decimal("1.10")),
+        (list[Offer], [Offer(price=2)], [Offer(price=2)]),
+        (Offer, {"price": "much"}, "invalid_answer"),
+        (Offer, None, None),
+        (Any, {"a": [1]}, {"a": [1]}),
+        (Any, Decimal("1.10"), Decimal("1.10")),
+        (dict, {"a": Decimal(1)}, {"a": Decimal(1)}),
     ],
 )
-def test_an_answer_has_the_type_of_its_wait(caplog, hint, answer, outcome, warns):
+def test_an_answer_has_the_type_of_its_wait(hint, answer, outcome):
     app = App("offers")
-    warn_once.cache_clear()
 
     @app.workflow
     async def haggle(flow: Flow) -> str:
@@ -116,7 +114,6 @@ def test_an_answer_has_the_type_of_its_wait(caplog, hint, answer, outcome, warns
         if answer is not None:
             run.answer_sync("offer", answer)
         assert run.result_sync() == repr(outcome)
-    assert ("`type=`" in caplog.text) == warns
 
 
 class Note(BaseModel):
@@ -130,28 +127,12 @@ class Note(BaseModel):
         return text
 
 
-def test_a_stored_row_in_a_list_is_not_escaped_again():
+def test_a_client_stores_an_invalid_row_if_the_command_says_so():
     app = App("notes")
 
-    @app.command
-    def restore(rows: list[Stored[Note]]) -> str:
-        return rows[0].text
-
-    with app.test():
-        assert [restore.call_sync([each]) for each in ({"text": "a"}, Note(text="<"))] == ["a", "&lt;"]
-        with pytest.raises(Refuse, match="stored row again"):
-            restore.call_from(b'{"rows": [{"text": "&lt;"}]}')
-
-
-def test_a_client_stores_an_invalid_row_only_if_the_command_says_so():
+    @app.command(needs="write")
     def restore(row: Stored[Note]) -> str:
         return row.text
 
-    app, empty = App("notes"), Note.model_construct(text="")
-    unstated, stated = app.command(restore), app.command(name="stated", needs="write")(restore)
-    client, operator = (Caller("ada", (role,)) for role in ("client", "operator"))
     with app.test():
-        assert unstated.using(caller=client).call_sync(Note(text="<")) == "&lt;"
-        assert unstated.using(caller=operator).call_sync(empty) == stated.using(caller=client).call_sync(empty) == ""
-        with pytest.raises(Refuse, match="Only operators"):
-            unstated.using(caller=client).call_sync(empty)
+        assert restore.using(caller=Caller("ada", ("client",))).call_sync(Note.model_construct(text="")) == ""

@@ -18,6 +18,7 @@ import math
 import re
 from collections.abc import Mapping
 from contextlib import suppress
+from enum import Enum
 from functools import cached_property
 from itertools import islice
 from typing import Any, Final, Literal, get_args, get_origin
@@ -27,7 +28,7 @@ from msgspec import Raw
 
 from ropewalk.app.callables.calls.argument_code import ArgumentParser, parser_of
 from ropewalk.app.callables.calls.member_order import ORDER, restored_order
-from ropewalk.app.callables.calls.misspellings import misspelt_fields
+from ropewalk.app.callables.calls.misspellings import misspelt_fields, resembling, slip_for
 from ropewalk.app.database.evolution import old_stamps
 from ropewalk.app.database.evolution.chain import Unconvertible
 from ropewalk.app.database.evolution.conversion import TIMER, Converted, Loader, convert
@@ -35,14 +36,21 @@ from ropewalk.app.database.evolution.labels import VALIDATED
 from ropewalk.app.database.evolution.missed_changes import Deploy
 from ropewalk.app.database.evolution.renames import Renames
 from ropewalk.app.database.evolution.resolver import Reading
+from ropewalk.app.database.evolution.secret_defaults import may_be_secret
 from ropewalk.app.database.evolution.shapes import ANY, ARGUMENTS, Catalog, Shape, actual_type
 from ropewalk.app.database.evolution.stamps import AppCode, Declared, Stamp
 from ropewalk.app.database.limits import NESTING_MAX
 from ropewalk.app.database.rows.codec import TAG_BYTES
 from ropewalk.app.database.rows.codecs import CONSTANT_FACTORIES, INVALID, Codec, is_invalid_model, reason_of, to_json
 from ropewalk.app.database.rows.encodings import encoded_field_in
-from ropewalk.app.database.rows.forms import INTEGER_LENGTH_MAX, check_limits, contents, same
-from ropewalk.app.database.rows.ignored import warn_once
+from ropewalk.app.database.rows.forms import (
+    INTEGER_LENGTH_MAX,
+    check_limits,
+    contents,
+    differences,
+    has_named_zone,
+    same,
+)
 from ropewalk.app.database.rows.layouts import NO_DEFAULT, DeclaredField, default_json, layout_of, rewritten
 from ropewalk.app.database.rows.origins import all_rows, marks_of
 from ropewalk.app.database.rows.stored import is_stored_row
@@ -62,9 +70,6 @@ _LONG_NUMBER: Final = re.compile(rb"[:,[]\s*-?[\d.]{17}")
 
 _MISSPELLINGS_MAX: Final = 4
 """Each suspect costs a validation of the whole object."""
-
-_SUSPECTS_MAX: Final = 32
-"""Callers choose the names, so a function logs no more than about this many."""
 
 _AGING_ERRORS: Final = ("value_error", "assertion_error", "date_future", "datetime_future")
 
@@ -118,6 +123,15 @@ class Arguments:
         )
 
     @cached_property
+    def stored_layout(self) -> Layout:
+        """The `layout` without the defaults that may be secrets."""
+        root = self.layout[ROOT]
+        defaults = {
+            name: each for name, each in root.defaults.items() if _stored_default(self._parameters[name].default)
+        }
+        return (*self.layout[:ROOT], msgspec.structs.replace(root, defaults=defaults), *self.layout[ROOT + 1 :])
+
+    @cached_property
     def renames(self) -> Renames:
         """The former names that the classes in the object accept."""
         fields = {name: DeclaredField(each.type) for name, each in self._codecs.items()}
@@ -129,7 +143,7 @@ class Arguments:
 
         def describe(catalog: Catalog) -> str:
             optional = {
-                name: default_json(each.default)
+                name: _stored_default(each.default)
                 for name, each in self._parameters.items()
                 if name not in self._required
             }
@@ -138,7 +152,6 @@ class Arguments:
                 defaults={name: each.decode() for name, each in optional.items() if each},
                 optional=[name for name, each in optional.items() if not each],
             )
-            catalog.shapes[ARGUMENTS].warn_of_secrets(self._function_name)
             return ARGUMENTS
 
         return Declared(self._code, describe, self._function_name)
@@ -174,28 +187,26 @@ class Arguments:
         """True if a class among the arguments has a default, which a misspelt field would get."""
         return self._has_classes and any(node.defaults for node in self.layout[ROOT + 1 :])
 
-    def warn_of_misspellings(self, json: bytes) -> None:
-        """Log each ignored field of a valid object whose name resembles that of an omitted one, once."""
-        if len(self._suspects) >= _SUSPECTS_MAX:
-            return
+    def refuse_misspellings(self, json: bytes) -> None:
+        """Refuse a valid object with an ignored field whose name is a slip for that of an omitted one."""
         whole = decode_exactly(json := self._current(json))
-        for members, name, nearest in islice(misspelt_fields(whole, self.layout, self._suspects), _MISSPELLINGS_MAX):
-            self._suspects.add(name)
+        for members, name, meant in islice(misspelt_fields(whole, self.layout, slip_for), _MISSPELLINGS_MAX):
             # An alias or a validator may read it.
-            value = members.pop(name)
+            value, is_ignored = members.pop(name), False
             with suppress(Exception):
-                if same(self.decode(to_json(whole)), self.decode(json)):
-                    warn_once(
-                        f"{self._function_name} ignores the unknown field {name!r}. Did you mean `{nearest}`? To "
-                        'refuse such calls, use extra="forbid" or forbid_unknown_fields=True.'
-                    )
+                first, second, without = map(self.decode, (json, json, to_json(whole)))
+                is_ignored = differences(first, without) <= differences(first, second)
+            if is_ignored:
+                raise self._invalid(
+                    f"The field `{name}` is unknown. Did you mean `{meant}`? If not, leave it out, or send both."
+                )
             members[name] = value
 
     def with_suggestion(self, refusal: Refuse, json: bytes) -> Refuse:
         """Return the refusal of a caller's JSON, with the nearest name if an unknown field is among its causes."""
         with suppress(Exception):
             whole = decode_exactly(self._current(json))
-            for members, name, nearest in islice(misspelt_fields(whole, self.layout), _MISSPELLINGS_MAX):
+            for members, name, nearest in islice(misspelt_fields(whole, self.layout, resembling), _MISSPELLINGS_MAX):
                 value, detail = members.pop(name), ""
                 try:
                     self.accept(to_json(whole), is_stored=False)
@@ -206,11 +217,6 @@ class Arguments:
                     return Refuse(refusal.code, f"{refusal.detail} {suggestion}", refusal.status)
                 members[name] = value
         return refusal
-
-    @cached_property
-    def _suspects(self) -> set[str]:
-        """The unknown names that `warn_of_misspellings` has examined."""
-        return set()
 
     @staticmethod
     def is_canonical(json: bytes) -> bool:
@@ -299,7 +305,7 @@ class Arguments:
                 parsed = self.parse_usual(_SORTED.encode(sent))
                 if parsed and not self._ambiguous:
                     return parsed
-                if parsed and all(same(parsed[1].get(name), arguments.get(name)) for name in self._ambiguous):
+                if parsed and all(_arrives(parsed[1].get(name), arguments.get(name)) for name in self._ambiguous):
                     return parsed
             except INVALID:
                 pass
@@ -475,8 +481,6 @@ class Arguments:
                 codec, json = self._codecs[name], bytes(raw)
                 try:
                     values[name] = codec.load_argument(json)
-                    if codec.nested_stored:
-                        codec.check_nested_stored(values[name])
                     if codec.has_decimals or (
                         len(json) > NESTING_MAX and json.count(b"[") + json.count(b"{") > NESTING_MAX
                     ):
@@ -490,6 +494,12 @@ class Arguments:
 
     def _invalid(self, detail: str) -> Refuse:
         return Refuse("invalid_argument", f"{self._function_name}: {detail}", 422)
+
+
+def _stored_default(default: object) -> bytes:
+    """Return the JSON of a parameter's default, unless it may be a secret. A call that omits it gets the reader's."""
+    json = default_json(default)
+    return b"" if not isinstance(default, Enum) and may_be_secret(json.decode()) else json
 
 
 def _encoded(codec: Codec, value: Any, code: AppCode, *, may_have_aged: bool) -> tuple[bytes, bytes]:
@@ -545,11 +555,15 @@ def _is_reshaped(codec: Codec, json: bytes, value: Any) -> bool:
 
 
 def _arrives(loaded: Any, value: Any) -> bool:
-    """Return True for equal values, if no default that a validator derived has come to count as set."""
-    return same(loaded, value) and not any(
-        _is_derived(old, name)
-        for old, new in zip(all_rows(value), all_rows(loaded), strict=True)
-        for name in getattr(new, "model_fields_set", ())
+    """Return True for equal values, if no zone's name is lost, and no derived default has come to count as set."""
+    return (
+        same(loaded, value)
+        and not has_named_zone(value)
+        and not any(
+            _is_derived(old, name)
+            for old, new in zip(all_rows(value), all_rows(loaded), strict=True)
+            for name in getattr(new, "model_fields_set", ())
+        )
     )
 
 

@@ -1,11 +1,11 @@
 """Unknown fields in a caller's arguments whose names resemble those of omitted fields.
 
-A similar name only gives a warning or a suggestion. The class decides whether unknown fields are refused.
+A call with a sure slip is refused. A merely similar name gives a suggestion, if the call is invalid anyway.
 
 Checked by: tests/app/test_routes.py
 """
 
-from collections.abc import Container, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from difflib import get_close_matches
 from typing import Any, Final
 
@@ -13,14 +13,14 @@ from ropewalk.core.json_layouts import ROOT, Layout
 
 _ALIKE: Final = 0.8
 _NAME_CHARS_MAX: Final = 64
-_COMPARISONS_MAX: Final = 64
+_COMPARISONS_MAX: Final = 256
 """Comparing names is slow, so a call pays for no more than these."""
 
 
 def misspelt_fields(
-    data: Any, layout: Layout, known: Container[str] = ()
+    data: Any, layout: Layout, match: Callable[[str, Sequence[str]], list[str]]
 ) -> Iterator[tuple[dict[str, Any], str, str]]:
-    """Yield the object and the name of each suspect that is not `known`, and the field that it resembles."""
+    """Yield the object and the name of each suspect, and the omitted field that `match` finds for it."""
     pending, compared = [(data, layout[ROOT])], set[tuple[str, tuple[str, ...]]]()
     while pending:
         data, node = pending.pop()
@@ -31,14 +31,31 @@ def misspelt_fields(
             for name, given in names.items():
                 if inner := node.fields.get(name, node.values):
                     pending.append((data[given], layout[inner]))
-                elif name not in node.fields and len(name) <= _NAME_CHARS_MAX and len(compared) < _COMPARISONS_MAX:
+                elif name not in node.fields and len(name) <= _NAME_CHARS_MAX:
                     omitted = tuple([each for each in node.defaults if each not in names])
-                    if omitted and given not in known and (name, omitted) not in compared:
+                    if len(compared) == _COMPARISONS_MAX:
+                        return
+                    if omitted and (name, omitted) not in compared:
                         compared.add((name, omitted))
-                        yield from ((data, given, each) for each in _resembling(name, omitted))
+                        yield from ((data, given, each) for each in match(name, omitted))
 
 
-def _resembling(name: str, fields: Sequence[str]) -> list[str]:
+def slip_for(name: str, fields: Sequence[str]) -> list[str]:
+    """Return a field that differs from a name only in case, or by one inserted, dropped or swapped letter."""
+    return [each for each in fields if _is_slip(name.lower(), each.lower())][:1]
+
+
+def _is_slip(one: str, other: str) -> bool:
+    short, long = sorted((one, other), key=len)
+    at = next((at for at, each in enumerate(short) if each != long[at]), len(short))
+    if len(short) == len(long):
+        pair = long[at : at + 2]
+        return not pair or (pair.isalpha() and short[at:] == pair[::-1] + long[at + 2 :])
+    # `phone2` and `tags` may well be other fields than `phone` and `tag`.
+    return short[at:] == long[at + 1 :] and not long[at].isdigit() and long[at:] != "s"
+
+
+def resembling(name: str, fields: Sequence[str]) -> list[str]:
     """Return the nearest field, if any. A short name needs no similarity if only its case or order differs."""
     letters = sorted(name.lower())
     same = [each for each in fields if sorted(each.lower()) == letters]

@@ -28,8 +28,7 @@ from ropewalk.app.database.evolution.untyped_replies import ReplyPrefixes
 from ropewalk.app.database.rows.codec import MARK, TAG_BYTES, RowCodec
 from ropewalk.app.database.rows.codecs import INVALID, Codec
 from ropewalk.app.database.rows.encodings import Encoded, encoded_field_in, encodings_of
-from ropewalk.app.database.rows.forms import NATIVE, TAG, VALUE, differences, same
-from ropewalk.app.database.rows.ignored import deque_bounds, warn_once
+from ropewalk.app.database.rows.forms import NATIVE, TAG, VALUE, differences, has_named_zone, same
 from ropewalk.app.database.rows.layouts import layout_of, rewritten
 from ropewalk.app.database.rows.origins import all_rows
 from ropewalk.app.database.rows.records import IS_RESULT, RecordForm
@@ -48,22 +47,13 @@ class ResultCodec:
     def __init__(self, codec: Codec, code: AppCode, function: str = "") -> None:
         self.codec, self._code, self._function = codec, code, function
 
-    def encode(self, result: Any, *, is_valid: bool = False, warns: bool = True) -> bytes:
+    def encode(self, result: Any, *, is_valid: bool = False) -> bytes:
         """Encode a result. One that `is_valid` has exactly the declared class, and is validated elsewhere."""
         codec = self.codec
         if is_valid and (dump := self._row_encoder) is not None and TAG_BYTES not in (json := dump(result)):
             return json[:-1]
         if codec.has_zoned_time(result):
             raise ValueError("JSON can't hold the zone of a time. Return a datetime, or give the time a fixed offset")
-        if codec.has_deques and warns and (bounds := deque_bounds(result)):
-            json = self.encode(result, is_valid=is_valid, warns=False)
-            with suppress(*INVALID):
-                if deque_bounds(self.decode(json)) != bounds:
-                    warn_once(
-                        f"A deque in a result of type {codec.type} is sent as a JSON array, without its `maxlen`. "
-                        "Set `maxlen` in a validator, or return a list."
-                    )
-            return json
         if codec.is_plain:
             json = codec.dump(result)
             if is_valid and len(codec.classes) == 1:
@@ -108,10 +98,11 @@ class ResultCodec:
         """Encode a step's result that only its workflow sees. Where `encode` is lossy, it is kept as a row."""
         codec = self.codec
         with suppress(*INVALID):
-            json = self.encode(result, warns=False)
+            json = self.encode(result)
             if codec.is_plain and not (codec.is_ambiguous or codec.has_models):
                 return json
-            if same(decoded := self.decode(json), result) and _set_fields(decoded) == _set_fields(result):
+            is_whole = same(decoded := self.decode(json), result) and _set_fields(decoded) == _set_fields(result)
+            if is_whole and not has_named_zone(result):
                 return json
         if not codec.is_plain and codec.fits(result):
             return codec.exact.dump_stored(result)
@@ -196,7 +187,7 @@ class ResultCodec:
         if fields := differences(value, self.read_recorded(json, stamp)[0]):
             # The app's serializers may raise anything.
             with suppress(Exception):
-                today = self.encode(value, warns=False)
+                today = self.encode(value)
                 fields -= differences(self.decode(today), self.decode(today))
         return fields
 

@@ -11,14 +11,12 @@ Promise:    these forms are stored.
 Checked by: tests/app/database/evolution/test_matrix.py
 """
 
-import os
 import sys
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from enum import Enum, Flag
 from functools import lru_cache
-from json import dumps
 from typing import Any, Final, Literal, TypeAlias
 
 import msgspec
@@ -28,7 +26,6 @@ from ropewalk.app.database.rows import forms
 from ropewalk.app.database.rows.classes import declared_fields, has_fields
 from ropewalk.app.database.rows.codecs import Codec, to_json, varying_defaults
 from ropewalk.app.database.rows.fingerprints import field_order
-from ropewalk.app.database.rows.ignored import warn_once
 from ropewalk.app.database.rows.layouts import declared_fields as declarations
 from ropewalk.app.database.rows.layouts import default_json
 from ropewalk.app.database.rows.records import AnyForm, Forms, RecordForm, UnionForm
@@ -40,9 +37,6 @@ Kind: TypeAlias = Any
 ANY: Final = "any"
 ARGUMENTS: Final = ""
 """The key of the shape whose fields are a function's parameters."""
-
-_SECRET_CHARS_MIN: Final = 12
-"""Shorter settings, such as a currency, are unlikely to be secrets."""
 
 
 class Shape(msgspec.Struct, omit_defaults=True):
@@ -61,17 +55,6 @@ class Shape(msgspec.Struct, omit_defaults=True):
     serialized: list[str] = []
     head: dict[str, Any] = {}
     bases: list[str] = []
-
-    def warn_of_secrets(self, owner: str) -> None:
-        """Log each field whose default contains the value of an environment variable."""
-        long = {name: each for name, each in self.defaults.items() if len(each) > _SECRET_CHARS_MIN and '"' in each}
-        texts = [each for each in os.environ.values() if len(each) >= _SECRET_CHARS_MIN] if long else []
-        for name, default in long.items():
-            if any(dumps(each, ensure_ascii=False)[1:-1] in default for each in texts):
-                warn_once(
-                    f"The default of `{name}` in {owner} seems to come from the environment. Defaults are stored "
-                    "unencrypted. If it is a secret, read it inside the function instead."
-                )
 
 
 Shapes: TypeAlias = Mapping[str, Shape]
@@ -161,7 +144,6 @@ class Catalog:
             # A class may refer to itself.
             self.shapes[key] = Shape()
             self.shapes[key] = describe()
-            self.shapes[key].warn_of_secrets(name)
             if not isinstance(cls, str):
                 self.classes[key] = cls
         return self._keys[identity, cls]

@@ -25,8 +25,7 @@ import msgspec
 from ropewalk.app.database.rows.classes import RowClass, adapter_of, is_pydantic, needs_pydantic, own_constructors
 from ropewalk.app.database.rows.codec import RowCodec
 from ropewalk.app.database.rows.encodings import encodings_of
-from ropewalk.app.database.rows.forms import NATIVE, Form, MappingForm, contents, plain_scalar, same
-from ropewalk.app.database.rows.ignored import warn_once
+from ropewalk.app.database.rows.forms import NATIVE, Form, MappingForm, contents, plain_scalar
 from ropewalk.app.database.rows.mixed_rules import MixedRules
 from ropewalk.app.database.rows.origins import all_rows
 from ropewalk.app.database.rows.records import AnyForm, RecordForm, UnionForm
@@ -91,18 +90,15 @@ class Codec:
             self.load = partial(_load_table, RowClass(type_)) if tables == [type_] else self._load_as_row
         if self._mixed:
             self.load = partial(self._load_mixed, self.load)
-        self.nested_stored: tuple[type, ...] = ()
-        """The classes that are marked as `Stored` inside the type, where their validators still run."""
         self.load_argument = self._load_normalized if self._deferred else self.load
         if is_stored_row(type_):
             stored = RowCodec(get_args(type_)[0])
             self.dump, self.load = stored.dump, partial(load_stored_row, stored)
             self.is_plain, self.has_code, self.has_models, self.may_age = True, False, False, False
             self.is_ambiguous, self.load_argument = False, self.load
-        elif marked := [get_args(each)[0] for each in parts if is_stored_row(each)]:
-            self.nested_stored = tuple(each for each in self.classes if each in marked)
-            warn_once(
-                f"`Stored` has no effect inside {type_}, so validators run. Use it as a parameter's whole type."
+        elif any(map(is_stored_row, parts)):
+            raise TypeError(
+                "validators would run on a `Stored` row inside it. Use `Stored` as a parameter's whole type"
             )
         if self._has_number_keys and (self.is_pydantic or self.has_models):
             self.dump = partial(self._dump_with_plain_keys, self.dump)
@@ -150,7 +146,6 @@ class Codec:
         }
         if self._deferred:
             self.has_code, self.is_plain = True, False
-        self.has_deques = any(each.cls is deque for each in forms)
         self._has_number_keys = any(
             isinstance(each, MappingForm) and each.inner[0].cls in (int, float) for each in forms
         )
@@ -192,18 +187,6 @@ class Codec:
                 isinstance(each, declared) and type(each) not in declared for each in all_rows(value)
             )
         return False
-
-    def check_nested_stored(self, value: Any) -> None:
-        """Raise ValueError if each validation changes a loaded value's `nested_stored` rows, as a hash does."""
-        try:
-            again = self.load_as_if_stored(self.dump_plain(value))
-        except INVALID:
-            return
-        once, twice = (
-            [row for row in all_rows(each) if isinstance(row, self.nested_stored)] for each in (value, again)
-        )
-        if not same(once, twice):
-            raise ValueError("Validators would change a stored row again. Use `Stored` as a parameter's whole type")
 
     def has_zoned_time(self, value: Any) -> bool:
         """Return True if a value has a time whose zone has no fixed offset. Both libraries drop such a zone."""

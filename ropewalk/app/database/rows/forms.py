@@ -4,7 +4,6 @@
     Any                     {"$ropewalk": "Decimal", "$value": "1.10"}
 
 Promise:    `decode(encode(value))` is equal to the value and has its type. These forms are stored.
-Not given:  the name of a datetime's zone. Its offset is kept.
 Checked by: tests/app/test_row_types.py
 """
 
@@ -82,7 +81,7 @@ class Form:
 
 
 class ClockForm(Form):
-    """A datetime or time. It has its zone's name if an offset wouldn't give an equal value."""
+    """A datetime or time. It has the name of its `ZoneInfo`, and any offset that JSON's usual form can't hold."""
 
     def encode(self, value: Any) -> Any:
         if type(value) is not self.cls:
@@ -90,6 +89,7 @@ class ClockForm(Form):
         offset, zone = value.utcoffset(), value.tzinfo
         if zone is None or (
             offset is not None
+            and not (isinstance(zone, ZoneInfo) and zone.key)
             and not offset.seconds % 60
             and (type(zone) is timezone or value == value.replace(tzinfo=timezone(offset)))
         ):
@@ -102,7 +102,13 @@ class ClockForm(Form):
         if tag_of(data) != "zoned":
             return msgspec.convert(data, self.cls)
         value: datetime | time = self.cls.fromisoformat(data[VALUE])
-        return value.replace(tzinfo=ZoneInfo(data["zone"]), fold=data["fold"]) if data["zone"] else value
+        if not data["zone"]:
+            return value
+        zoned = value.replace(tzinfo=ZoneInfo(data["zone"]), fold=data["fold"])
+        # If the zone's rules have changed since, the moment stays, as it does in indexes.
+        if isinstance(value, datetime) and zoned.utcoffset() != value.utcoffset():
+            return value.astimezone(zoned.tzinfo)
+        return zoned
 
 
 class TextBytesForm(Form):
@@ -336,6 +342,13 @@ def same(one: Any, other: Any) -> bool:
     if isinstance(one, deque) and one.maxlen != other.maxlen:
         return False
     return len(ours) == len(theirs) and all(map(same, ours, theirs))
+
+
+def has_named_zone(value: Any) -> bool:
+    """Return True if a value has a datetime with a `ZoneInfo`. JSON has only its offset, which `same` accepts."""
+    if isinstance(value, datetime):
+        return isinstance(value.tzinfo, ZoneInfo)
+    return any(map(has_named_zone, contents(value) or ()))
 
 
 def differences(one: Any, other: Any, within: str = "") -> set[str]:

@@ -6,13 +6,12 @@ Checked by: tests/app/test_ignored.py
 import dis
 import inspect
 import logging
-from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache
 from typing import Any
 
-from ropewalk.app.database.rows.forms import contents, same
+from ropewalk.app.database.rows.forms import same
 from ropewalk.app.database.rows.origins import all_rows
 from ropewalk.app.errors import AppUsageError
 
@@ -26,18 +25,27 @@ def warn_once(message: str) -> None:
 
 
 def check_private_attributes(sent: Any, received: Any, function: Callable[..., Any], function_name: str) -> None:
-    """Warn if a model in an argument loses a private attribute. Raise AppUsageError if the function reads it."""
+    """Raise AppUsageError if a model in an argument loses a private attribute that is not a cache."""
     for old, new in zip(all_rows(sent), all_rows(received), strict=False):
         for name, value in (getattr(old, "__pydantic_private__", None) or {}).items():
             # The attribute may be any object, whose comparison may fail.
             with suppress(Exception):
                 if same(value, getattr(new, name)):
                     continue
-            loss = f"The private attribute `{name}` of {type(old).__name__} is not sent to {function_name}"
             model: type = type(new)
-            if _is_unassigned(new, name) and name in _attributes_only_read(function, model):
-                raise AppUsageError(f"{loss}, which reads it. Make it a field or another argument.")
-            warn_once(f"{loss}. If the function needs its value, make it a field or another argument.")
+            if _is_unassigned(new, name) and (
+                name not in _attributes_assigned(model) or name in _attributes_only_read(function, model)
+            ):
+                loss = f"The private attribute `{name}` of {type(old).__name__} is not sent to {function_name}."
+                raise AppUsageError(f"{loss} Make it a field or another argument, or reset it before the call.")
+
+
+@lru_cache(maxsize=1_024)
+def _attributes_assigned(cls: type) -> set[str]:
+    """Return the attributes that the methods and properties of a class assign."""
+    members = [getattr(each, "fget", each) for base in cls.__mro__ for each in vars(base).values()]
+    functions = [each for each in members if inspect.isfunction(each)]
+    return {each.argval for one in functions for each in dis.get_instructions(one) if each.opname == "STORE_ATTR"}
 
 
 def _is_unassigned(model: Any, name: str) -> bool:
@@ -61,9 +69,3 @@ def _attributes_only_read(function: Callable[..., Any], cls: type) -> set[str]:
                 member = inspect.getattr_static(cls, each.argval, None)
                 codes.append(getattr(getattr(member, "fget", member), "__code__", None))
     return read - assigned
-
-
-def deque_bounds(value: Any) -> list[int]:
-    """Return the `maxlen` of each bounded deque in a value."""
-    own = [value.maxlen] if isinstance(value, deque) and value.maxlen is not None else []
-    return own + [bound for each in contents(value) or () for bound in deque_bounds(each)]

@@ -4,12 +4,22 @@ Checked by: tests/app/test_row_types.py, tests/app/test_row_rules.py
 """
 
 from collections.abc import Callable
+from decimal import Decimal
 from typing import Any, NamedTuple
 
 from ropewalk.app.database.rows.field_validators import converted, differing
 from ropewalk.app.database.rows.forms import SCALARS
 from ropewalk.app.database.rows.mixed_rules import MixedRules
-from ropewalk.app.database.rows.origins import Origin, Origins, Values, copied, marks_of, nested_rows, note_validated
+from ropewalk.app.database.rows.origins import (
+    Origin,
+    Origins,
+    Values,
+    copied,
+    items_in,
+    marks_of,
+    nested_rows,
+    note_validated,
+)
 from ropewalk.app.database.rows.records import Forms, RecordForm
 from ropewalk.app.database.rows.rules import located
 
@@ -81,6 +91,8 @@ def validate(
     else:
         valid = rule.apply(forms, form, row, valid, origins, Changes(changed, by_command))
     if altered := differing(valid, values):
+        for name in altered if forms.key else ():
+            _check_digits(name, values.get(name), valid[name])
         form.row_class.assign(row, {name: valid[name] for name in altered})
         if isinstance(rules, MixedRules) and forms.key and not is_known:
             rules.note_transformed(row, valid)
@@ -88,3 +100,12 @@ def validate(
     if form.has_user_code:
         origins[id(row)] = Origin(row, copied(valid), True)
     return is_altered or bool(altered)
+
+
+def _check_digits(name: str, given: Any, valid: Any) -> None:
+    """Raise ValueError if a float has become a Decimal with its rounding error. It keeps only 15 digits for sure."""
+    inexact = {
+        Decimal(repr(each)) for each in items_in([given]) if type(each) is float and float(f"{each:.15g}") != each
+    }
+    if inexact and any(type(each) is Decimal and each in inexact for each in items_in([valid])):
+        raise located(ValueError("A float of over 15 digits has a rounding error. Calculate with Decimal"), name)

@@ -45,7 +45,7 @@ def test_foreign_keys_hold_in_both_directions(partitions):
 
 
 def test_a_stored_row_that_breaks_a_foreign_key_stays_and_is_named():
-    before = (old := App("a")).table(Athlete)
+    before = (old := App("a")).table(Athlete, references={"squad": None})
     athletes, _ = map((new := App("a")).table, (Athlete, Squad))
     with running(old) as (test, run):
         run(lambda: before.add(Athlete(id=1, squad=7)))
@@ -55,10 +55,11 @@ def test_a_stored_row_that_breaks_a_foreign_key_stays_and_is_named():
 
 
 def test_a_foreign_key_to_a_class_with_two_tables_is_not_guessed():
-    athletes, _ = map((app := App("a")).table, (Athlete, Squad))
-    former = app.table(Squad, name="Former")
-    with running(app) as (_, run):
-        assert run(lambda: former.add(Squad(id=7)), lambda: athletes.add(Athlete(id=1, squad=7))).squad == 7
+    (app := App("a")).table(Athlete)
+    app.table(Squad)
+    app.table(Squad, name="Former")
+    with pytest.raises(AppUsageError, match=r"references=\{'squad': None\}"), running(app):
+        pass
 
 
 def test_an_old_dangling_row_can_change_and_blocks_no_deletion():
@@ -117,7 +118,7 @@ FIELDS = {"id": int, "squad": int | None}
     ],
 )
 def test_set_null_clears_the_references_to_a_deleted_row(row, partitions):
-    squads = (app := App("a")).table(Squad)
+    squads = (app := App("a")).table(Squad, references={"captain": None})
     rows = app.table(row, references={"squad": squads}, on_delete={"squad": "set_null"})
     by_squad = rows.index("squad")
     with running(app, partitions) as (test, run):

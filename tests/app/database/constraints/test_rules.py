@@ -52,7 +52,7 @@ def test_elements_are_indexed_between_the_fields_and_the_order():
     with running(app, 2) as (_, run):
         run(lambda: [*map(items.add, rows)])
         assert run(lambda: [each.id for each in by_day.find("a", one)]) == [2, 1]
-        assert run(lambda: [each.id for each in by_day.between(("a", "2027-01-01"), ("a", two))]) == [2, 1, 1]
+        assert run(lambda: [each.id for each in by_day.between(("a", "2027-01-01"), ("a", two))]) == [2, 1]
         with pytest.raises(Refuse, match="bytes for `days`, over the limit"):
             run(lambda: items.add(Item(5, days=[one + timedelta(each) for each in range(12_000)])))
         with pytest.raises(Refuse, match="would be invalid"):

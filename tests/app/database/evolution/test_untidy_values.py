@@ -14,7 +14,7 @@ import pytest
 from pydantic import AliasChoices, AliasPath, BaseModel, Field, RootModel, create_model, model_validator
 
 from ropewalk import App, Flow, Refuse
-from ropewalk.app import Migration
+from ropewalk.app import AppUsageError, Migration
 from ropewalk.app.callables.calls.functions import Options
 from ropewalk.app.database.evolution.stamps import decoded, undeclared
 from ropewalk.errors import Failed, NotAccepted, Rejected
@@ -255,16 +255,17 @@ def test_another_class_of_the_same_name_is_read_as_its_json_says():
     assert seen == [own(id=1, code=42)] * 2
 
 
-def test_a_default_from_the_environment_gets_a_warning_and_is_kept_like_any_other(monkeypatch, caplog):
+def test_a_default_from_the_environment_is_kept_like_any_other_unless_it_is_a_secret(monkeypatch):
     monkeypatch.setenv("API_KEY", secret := "sk_test_0123456789")
     fee = model(x=(int, 5), header=(str, f"Bearer {secret}"))
 
-    @App("shop").job
+    @(app := App("shop")).job
     def charge(value: fee, key: str = secret) -> None: ...
 
-    charge.contracts.own()
-    assert "The default of `key` in charge" in caplog.text
-    assert "The default of `header`" in caplog.text
-    assert secret not in caplog.text
+    with pytest.raises(AppUsageError, match="The default of `header`") as raised, app.test():
+        pass
+    assert secret not in str(raised.value)
+    monkeypatch.delenv("API_KEY")
+    monkeypatch.setenv("REGION", secret)
     rotated = model(x=(int, 5), header=(str, "Bearer new"))
     assert arrived("job", fee(), rotated(), CENTS) == rotated(x=500, header=f"Bearer {secret}")

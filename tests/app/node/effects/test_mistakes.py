@@ -10,6 +10,7 @@ import pydantic
 import pytest
 
 from ropewalk import App, Flow, Refuse
+from ropewalk.coordination.workflows.flow import WorkflowUsageError
 from ropewalk.coordination.workflows.state import State, What
 from ropewalk.errors import Failed
 from tests.app.node.effects.journals import operate, settle, view
@@ -191,12 +192,10 @@ def test_each_removed_undo_of_a_child_is_skipped_only_once_it_is_accepted():
         assert (view(test, id_).summary.state, h.effects.count("refund")) == (State.COMPENSATED, 1)
 
 
-@pytest.mark.parametrize(("options", "warnings"), [({}, 0), ({"tries": 1}, 1)])
-def test_tries_for_an_internal_command_get_a_warning(caplog, options, warnings):
+def test_tries_for_an_internal_command_are_refused():
     async def counted(flow, h):
-        await flow.do(h.count, **options)
+        await flow.do(h.count, tries=1)
 
     h = hotel(counted)
-    with h.app.test() as test:
+    with h.app.test() as test, pytest.raises(WorkflowUsageError, match="the internal command count"):
         started(h, test)
-    assert caplog.text.count("which the internal command count ignores") == warnings
