@@ -352,7 +352,7 @@ class AskedProgress(msgspec.Struct, frozen=True, gc=False):
 
 
 class AskedOrder(msgspec.Struct, frozen=True, gc=False):
-    """Changes to an order. The shop controls all other members: changed `line_items` or `totals` cause a warning."""
+    """Changes to an order. The shop controls all other members: changed `line_items` or `totals` are refused."""
 
     fulfillment: AskedProgress | None = None
     adjustments: Annotated[tuple[dict[str, Any], ...], msgspec.Meta(max_length=NOTES_MAX)] | None = None

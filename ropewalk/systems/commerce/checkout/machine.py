@@ -75,7 +75,13 @@ from ropewalk.systems.commerce.checkout.state import (
     unsent_key,
     without_session,
 )
-from ropewalk.systems.commerce.checkout.tax_index import index_of, tax_at
+from ropewalk.systems.commerce.checkout.tax_index import (
+    DISTRICTS,
+    TaxDistricts,
+    has_british_postcodes,
+    index_of,
+    tax_at,
+)
 from ropewalk.systems.commerce.checkout.tax_rates import TaxSettings, mistake_in_tax
 from ropewalk.systems.commerce.checkout.tax_refunds import with_refunded_tax
 from ropewalk.systems.commerce.unsent_units import CountUnsent
@@ -84,18 +90,19 @@ IN_PROGRESS: Final = "complete_in_progress"
 COMPLETED: Final = "completed"
 CANCELED: Final = "canceled"
 
-RULES: Final = 6
+RULES: Final = 7
 """The machine's version.
 
 From 2, uses of discount codes are counted, and refunds can't exceed a payment. From 3, orders have their time and
 buyer and are indexed, and canceled shipments and returned units are counted. From 4, shipments and refunds are
 indexed by time. From 5, settings, checkouts and orders may have tax. From 6, a rate may override local
-ones, and shipping may be taxed in shares.
+ones, and shipping may be taxed in shares. From 7, a British postcode in new settings ends at its district.
 """
 
 _LIMITS_HOLD: Final = 2
 _HAS_RECORDS: Final = 3
 _INDEXES_CHANGES: Final = 4
+_KNOWS_DISTRICTS: Final = 7
 _OPEN: Final = (INCOMPLETE, READY)
 _MOVE_UNITS: Final = (messages.PutNotes, messages.Ship, messages.CloseRefund)
 _S: Final = 10**9
@@ -121,7 +128,7 @@ def apply(state: State, entry: Entry[messages.Command | messages.Message]) -> Ap
 def _apply(state: State, entry: Entry[messages.Command | messages.Message]) -> Applied[Value]:
     match entry.command:
         case messages.PutShop(shop):
-            return _put_shop(state, shop)
+            return _put_shop(state, shop, entry.version)
         case messages.Put() as command:
             return _put(state, command, entry.time_ns)
         case messages.Cancel(id_, asking):
@@ -219,7 +226,7 @@ def order_id(checkout_id: str) -> str:
     return f"order_{checkout_id.removeprefix('checkout_')}"
 
 
-def _put_shop(state: State, shop: Shop) -> Applied[Value]:
+def _put_shop(state: State, shop: Shop, version: int) -> Applied[Value]:
     """Replace the settings. Customers and tax rates are also stored separately, since a checkout reads only its own.
 
     The settings for pricing have neither. Their `tax` is set only if the shop has rates.
@@ -233,6 +240,8 @@ def _put_shop(state: State, shop: Shop) -> Applied[Value]:
             return Applied(Refused("invalid_settings", mistake))
         writes.update(dict.fromkeys(index_of(before.tax or TaxSettings(()))))
         writes.update(index_of(shop.tax or TaxSettings(())))
+    if version >= _KNOWS_DISTRICTS:
+        writes[DISTRICTS] = TaxDistricts() if shop.tax and has_british_postcodes(shop.tax) else None
     tax: TaxSettings | msgspec.UnsetType = msgspec.UNSET
     if shop.tax and shop.tax.rates:
         tax = msgspec.structs.replace(shop.tax, rates=(), regions=msgspec.UNSET)

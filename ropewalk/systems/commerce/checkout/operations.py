@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from starlette.requests import Request as HttpRequest
 from starlette.responses import Response
 
-from ropewalk.access import ANONYMOUS, IN_HANDLER, Permission, verified_caller
+from ropewalk.access import IN_HANDLER, Permission, verified_caller
 from ropewalk.errors import Rejected, RopewalkError
 from ropewalk.http import Problem, ask_as, deadline_s_of, json_response, not_found, operation_of, problem_response
 from ropewalk.runtime import DEADLINE_PARAMETER, JSON, WRITE_PARAMETERS, Operation, Parameter, ServiceHandle
@@ -23,7 +23,7 @@ from ropewalk.systems.commerce.checkout import orders, sessions
 from ropewalk.systems.commerce.checkout.documents import VERSION, Asked, AskedOrder, Checkout, Order
 from ropewalk.systems.commerce.checkout.messages import GetOwner, Look
 from ropewalk.systems.commerce.checkout.payments import Paying
-from ropewalk.systems.commerce.checkout.profile import OWNER, own_agent, shop_profile
+from ropewalk.systems.commerce.checkout.profile import OWNER, is_shop, own_agent, shop_profile
 from ropewalk.systems.commerce.checkout.signatures.events import public_keys
 from ropewalk.systems.commerce.checkout.signatures.limits import PROFILE_AGE_S
 from ropewalk.systems.commerce.checkout.signatures.requests import Handler, signed, signer_of
@@ -55,9 +55,7 @@ def _for_shop(handler: Handler) -> Handler:
     unsigned, checked = _within_limit(handler), _for_agents(handler)
 
     async def handle(service: ServiceHandle, http: HttpRequest) -> Response:
-        caller = verified_caller(http)
-        is_shop = caller is not None and caller.name != ANONYMOUS and own_agent(caller) is None
-        return await (unsigned if is_shop else checked)(service, http)
+        return await (unsigned if is_shop(verified_caller(http)) else checked)(service, http)
 
     return handle
 
@@ -103,6 +101,8 @@ def _with_envelope(problem: Problem, http: HttpRequest | None) -> Problem:
     code = problem.more.get("code") or _CODES.get(problem.name, problem.name)
     severity = "recoverable" if http and "id" in http.path_params and code not in _FINAL else "unrecoverable"
     message = {"type": "error", "code": code, "content": str(problem), "severity": severity}
+    if "path" in problem.more:
+        message["path"] = problem.more["path"]
     more = {**problem.more, "ucp": {"version": VERSION, "status": "error"}, "messages": [message]}
     return Problem(problem.status, problem.name, str(problem), more=more)
 

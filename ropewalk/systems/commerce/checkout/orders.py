@@ -34,12 +34,10 @@ from ropewalk.http import (
     header,
     not_found,
     refusal,
-    report_ignored,
     whole_response,
 )
 from ropewalk.runtime import JSON, ServiceHandle
 from ropewalk.systems.commerce.checkout.documents import Adjustment, AskedOrder, Order, Shipment
-from ropewalk.systems.commerce.checkout.ignored import ignored_in_order
 from ropewalk.systems.commerce.checkout.messages import (
     Asking,
     EraseBuyer,
@@ -58,6 +56,7 @@ from ropewalk.systems.commerce.checkout.messages import (
 )
 from ropewalk.systems.commerce.checkout.payments import SECRET, Payment, secret, states_of
 from ropewalk.systems.commerce.checkout.profile import OWNER, agent_of, own_agent, with_ucp
+from ropewalk.systems.commerce.checkout.refusals import refusal_of_change
 from ropewalk.systems.commerce.checkout.sessions import key_reused, read
 
 _HEADER: Final = b"simulation-secret"
@@ -110,11 +109,15 @@ class Payments(Page[Payment], frozen=True):
 async def show_order(service: ServiceHandle, http: HttpRequest) -> Response:
     """Handle `GET /orders/{id}`."""
     agent_of(http)
+    return _response(await _order(service, http))
+
+
+async def _order(service: ServiceHandle, http: HttpRequest) -> Order:
     id_ = http.path_params["id"]
     found = (await service.ask(GetOrder(id_), deadline_s=deadline_s_of(http))).value
     if found is None:
         raise not_found(f"There is no order {id_}.")
-    return _response(msgspec.convert(found, Order))
+    return msgspec.convert(found, Order)
 
 
 async def change_order(service: ServiceHandle, http: HttpRequest) -> Response:
@@ -130,10 +133,9 @@ async def change_order(service: ServiceHandle, http: HttpRequest) -> Response:
         msgspec.convert(asked.adjustments or (), tuple[Adjustment, ...])
     except msgspec.ValidationError as error:
         raise Problem(HTTPStatus.UNPROCESSABLE_ENTITY, "invalid_body", f"Invalid body: {error}") from error
-    order = await _told(service, http, PutNotes(http.path_params["id"], events, asked.adjustments), asking)
-    response = _response(order)
-    report_ignored(service, ignored_in_order(asked, order), source="a change of an order", response=response)
-    return response
+    if problem := refusal_of_change(asked, await _order(service, http)):
+        raise problem
+    return _response(await _told(service, http, PutNotes(http.path_params["id"], events, asked.adjustments), asking))
 
 
 async def simulate_shipping(service: ServiceHandle, http: HttpRequest) -> Response:

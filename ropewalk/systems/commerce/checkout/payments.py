@@ -68,7 +68,7 @@ class Credential(Wire, frozen=True):
 
 
 class Instrument(Wire, frozen=True):
-    """A buyer's payment instrument. Its `billing_address` no longer changes the tax."""
+    """A buyer's payment instrument. If nothing is shipped, its `billing_address` must have the checkout's tax."""
 
     handler_id: Text
     credential: Credential | None = None
@@ -85,7 +85,7 @@ class Instruments(msgspec.Struct, frozen=True, gc=False):
 class Paying(msgspec.Struct, frozen=True, gc=False):
     """The body of a request to complete a checkout. Older agents send `payment_data`, a single instrument.
 
-    A mandate in `ap2` only causes a warning.
+    A mandate in `ap2` is refused, because the shop can't verify it.
     """
 
     payment: Instruments | None = None

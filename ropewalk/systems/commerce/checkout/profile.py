@@ -22,7 +22,7 @@ import httpx
 import msgspec
 from starlette.requests import Request as HttpRequest
 
-from ropewalk.access import Caller, check_owner, verified_caller
+from ropewalk.access import ANONYMOUS, Caller, check_owner, verified_caller
 from ropewalk.core import Finding
 from ropewalk.errors import NotAccepted, RopewalkError
 from ropewalk.events.webhooks import AddEndpoint, Begin, Endpoint, call_webhooks
@@ -140,6 +140,11 @@ def _described(handlers: tuple[str, ...]) -> dict[str, object]:
 def own_agent(caller: Caller | None) -> str | None:
     """Return the shopping agent that a caller is limited to, or None."""
     return None if caller is None else caller.only.get(OWNER)
+
+
+def is_shop(caller: Caller | None) -> bool:
+    """Return True for the shop's own programs: callers that have a credential, and are not limited to an agent."""
+    return caller is not None and caller.name != ANONYMOUS and own_agent(caller) is None
 
 
 def agent_of(http: HttpRequest) -> str:

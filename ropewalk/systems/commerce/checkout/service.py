@@ -3,18 +3,15 @@
 Checked by: tests/systems/commerce/test_service.py
 """
 
-import logging
 from collections.abc import Sequence
 from http import HTTPStatus
 from typing import Final
 
 import msgspec
-from starlette.requests import Request as HttpRequest
-from starlette.responses import Response
 
 from ropewalk import Service
 from ropewalk.host import open_tasks
-from ropewalk.http import CallOptions, Problem, Router, add_warning_headers, ask_as, operation_of
+from ropewalk.http import CallOptions, Problem, Router, operations_of
 from ropewalk.runtime import Companion, Operation, Reply, ServiceHandle
 from ropewalk.systems.commerce.checkout.machine import RULES, answer, apply
 from ropewalk.systems.commerce.checkout.messages import Command, GetShop, Message, PutShop, Query
@@ -23,77 +20,47 @@ from ropewalk.systems.commerce.checkout.profile import introduce_agents
 from ropewalk.systems.commerce.checkout.settings import Shop, mistake_in
 from ropewalk.systems.commerce.checkout.signatures.agents import settings_changed
 from ropewalk.systems.commerce.checkout.state import Value
-from ropewalk.systems.commerce.checkout.tax_warnings import tax_warnings
-
-LOG = logging.getLogger("ropewalk")
+from ropewalk.systems.commerce.checkout.tax_checks import ambiguities_in
 
 NAME: Final = "commerce"
 _WEBHOOKS: Final = f"{NAME}-webhooks"
 
-_WARNINGS_SHOWN_MAX: Final = 5
-"""The warnings in the log and in a response's headers."""
+_REASONS_SHOWN_MAX: Final = 5
+"""How many reasons the refusal of settings lists."""
 
 _ROUTER: Final = Router(group="shop", usual_statuses=True, read_needs="operate", write_needs="operate")
 
 
-class GetShopWarnings(msgspec.Struct, frozen=True):
-    """A request for the warnings about the shop's settings."""
-
-
-class ShopWarnings(msgspec.Struct, frozen=True):
-    """The settings that are valid, but probably mistakes. Each warning begins with the path of its field."""
-
-    warnings: list[str]
-
-
 async def _put(service: ServiceHandle, asked: PutShop, terms: CallOptions) -> Reply:
-    if mistake := mistake_in(asked.shop):
+    if mistake := mistake_in(asked.shop) or _ambiguity_in(asked.shop):
         raise Problem(HTTPStatus.UNPROCESSABLE_ENTITY, "invalid_settings", mistake)
-    put = await _ROUTER.submit(service, asked, terms)
+    settings = _with_defaults(asked.shop)
+    put = await _ROUTER.submit(service, PutShop(settings), terms)
     settings_changed(service)
-    for warning in _first_warnings(asked.shop):
-        LOG.warning("The shop's settings were saved with a warning. %s", warning)
-    return Reply(asked.shop, put.token)
+    return Reply(settings, put.token)
 
 
-async def _get_warnings(service: ServiceHandle, _: GetShopWarnings, terms: CallOptions) -> ShopWarnings:
-    settings: Shop = await ask_as(service, GetShop(), Shop, level=terms.level, deadline_s=terms.left_s)
-    return ShopWarnings(tax_warnings(settings.tax) if settings.tax else [])
+def _ambiguity_in(settings: Shop) -> str:
+    reasons = ambiguities_in(settings.tax) if settings.tax else []
+    if len(reasons) > _REASONS_SHOWN_MAX:
+        reasons = [*reasons[:_REASONS_SHOWN_MAX], f"The rates have {len(reasons):,} such mistakes in all."]
+    return " ".join(reasons)
 
 
-def _first_warnings(settings: Shop) -> list[str]:
-    warnings = tax_warnings(settings.tax) if settings.tax else []
-    if len(warnings) > _WARNINGS_SHOWN_MAX:
-        return [*warnings[:_WARNINGS_SHOWN_MAX], f"GET /shop/warnings lists all {len(warnings):,} warnings."]
-    return warnings
+def _with_defaults(settings: Shop) -> Shop:
+    """State that taxed shipping follows the goods. In stored settings without that option, it does not."""
+    tax = settings.tax
+    if not tax or tax.shipping_follows_goods is not msgspec.UNSET or not any(rate.on_shipping for rate in tax.rates):
+        return settings
+    return msgspec.structs.replace(settings, tax=msgspec.structs.replace(tax, shipping_follows_goods=True))
 
 
 GET_SHOP: Final = _ROUTER.query("/shop", "Show the settings", GetShop, answer=Shop)
 PUT_SHOP: Final = _ROUTER.endpoint(
     "/shop", "Replace the settings", answer=Shop, handler=_put, method="PUT", content="shop"
 )
-GET_SHOP_WARNINGS: Final = _ROUTER.endpoint(
-    "/shop/warnings", "List probable mistakes in the settings", handler=_get_warnings
-)
-SHOP_OFFERS: Final = (GET_SHOP, PUT_SHOP, GET_SHOP_WARNINGS)
-
-
-def _with_warning_headers(put: Operation) -> Operation:
-    """Add a `Warning` header for each warning. The body can't have them, since clients refuse unknown settings."""
-
-    async def handle(service: ServiceHandle, http: HttpRequest) -> Response:
-        response: Response = await put.handler(service, http)
-        add_warning_headers(response, _first_warnings(msgspec.json.decode(response.body, type=Shop)))
-        return response
-
-    return msgspec.structs.replace(put, handler=handle)
-
-
-SHOP_OPERATIONS: Final = (
-    operation_of(GET_SHOP),
-    _with_warning_headers(operation_of(PUT_SHOP)),
-    operation_of(GET_SHOP_WARNINGS),
-)
+SHOP_OFFERS: Final = (GET_SHOP, PUT_SHOP)
+SHOP_OPERATIONS: Final = tuple(operations_of(SHOP_OFFERS))
 
 
 def shop(operations: Sequence[Operation]) -> Service:

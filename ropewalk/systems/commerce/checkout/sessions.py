@@ -36,7 +36,6 @@ from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.host import now_ns, random_bytes
 from ropewalk.http import (
     CallOptions,
-    IgnoredElement,
     Problem,
     ask_as,
     bad_request,
@@ -64,13 +63,14 @@ from ropewalk.systems.commerce.checkout.documents import (
     Fulfillment,
     Line,
 )
-from ropewalk.systems.commerce.checkout.ignored import BILLING_ADDRESS, MANDATE, ignored_in_checkout, is_elsewhere
+from ropewalk.systems.commerce.checkout.ignored import ignored_in_checkout
 from ropewalk.systems.commerce.checkout.limits import CHECKOUT_S
 from ropewalk.systems.commerce.checkout.machine import COMPLETED, payment_id, reused
 from ropewalk.systems.commerce.checkout.messages import Attempt, Attempted, GetCheckout, Outcome, Seen
 from ropewalk.systems.commerce.checkout.payments import NO_PAYER, Payer, Paying, open_accounts, payer_of
 from ropewalk.systems.commerce.checkout.pricing import INCOMPLETE, READY, amount_of, checkout_of
-from ropewalk.systems.commerce.checkout.profile import OWNER, agent_of, own_agent, with_ucp
+from ropewalk.systems.commerce.checkout.profile import OWNER, agent_of, is_shop, with_ucp
+from ropewalk.systems.commerce.checkout.refusals import refusal_of_payment
 from ropewalk.systems.commerce.checkout.tax import taxed_address, with_tax
 from ropewalk.systems.commerce.checkout.tax_index import LocalTax, UnclearAddress
 from ropewalk.systems.commerce.currencies import USUAL_DECIMALS, decimals_of, repricing_advice
@@ -184,7 +184,11 @@ async def complete(service: ServiceHandle, http: HttpRequest) -> Response:
     id_, deadline_s = http.path_params["id"], deadline_s_of(http)
     key = random_bytes(16) if asking is None else asking.key
     payment, digest = payment_id(id_, key), "" if asking is None else asking.digest.hex()
-    payer = await _withdrawn(service, id_, deadline_s=deadline_s) or await _payer(service, id_, paying, deadline_s)
+    payer = (
+        await refusal_of_payment(service, id_, paying, deadline_s=deadline_s)
+        or await _withdrawn(service, id_, deadline_s=deadline_s)
+        or await _payer(service, id_, paying, deadline_s)
+    )
     asked = _asked(payment, id_, payer, digest)
     async with watch_saga(service, payment) as ends_within:
         attempted = await _attempted(service, messages.GetAttempt(id_, payment), asked, deadline_s=deadline_s)
@@ -204,26 +208,7 @@ async def complete(service: ServiceHandle, http: HttpRequest) -> Response:
             raise OutcomeUnknown(detail) from error
     if ended.state is not State.COMPLETED:
         raise await _refusal(service, ended, id_)
-    checkout = await _completed(service, id_, deadline_s=deadline_s)
-    response = _response(checkout)
-    ignored = await _ignored_in_payment(service, paying, checkout, deadline_s=deadline_s)
-    report_ignored(service, ignored, source=f"the payment of a checkout of {agent_of(http)!r}", response=response)
-    return response
-
-
-async def _ignored_in_payment(
-    service: ServiceHandle, paying: Paying, checkout: Checkout, *, deadline_s: float
-) -> list[IgnoredElement]:
-    ignored = [MANDATE] if paying.ap2 else []
-    billing = paying.instrument.billing_address if paying.instrument else None
-    if isinstance(billing, dict) and checkout.fulfillment is None:
-        # The order is placed, so a failed read must not fail the request.
-        with suppress(NotAccepted):
-            look = messages.Look(id=checkout.id)
-            seen: Seen = await ask_as(service, look, Seen, level=_RECENT, deadline_s=deadline_s)
-            if seen.session and seen.session.billing and is_elsewhere(billing, seen.session.billing):
-                ignored.append(BILLING_ADDRESS)
-    return ignored
+    return _response(await _completed(service, id_, deadline_s=deadline_s))
 
 
 async def _withdrawn(service: ServiceHandle, id_: str, *, deadline_s: float) -> Problem | None:
@@ -378,8 +363,8 @@ async def _change(
     """Price the requested checkout and store it. Retry if it was changed concurrently."""
     deadline_s = deadline_s_of(http)
     look = messages.Look(b"" if asking is None else asking.key, id_, "" if asked.buyer is None else asked.buyer.email)
-    # Any agent can name any buyer, so a limited one neither sees nor adds to the buyer's stored addresses.
-    is_limited = own_agent(verified_caller(http)) is not None
+    # Anybody can name any buyer, so only the shop's own programs see and add to a buyer's stored addresses.
+    is_limited = not is_shop(verified_caller(http))
     for _ in range(_TRIES):
         seen: Seen = await ask_as(service, look, Seen, deadline_s=deadline_s)
         if seen.answered is not None:

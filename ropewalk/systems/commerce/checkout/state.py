@@ -20,7 +20,7 @@ from ropewalk.systems.commerce.checkout import discounts
 from ropewalk.systems.commerce.checkout.documents import Buyer, Order
 from ropewalk.systems.commerce.checkout.messages import Outcome, PaymentRow, Session
 from ropewalk.systems.commerce.checkout.settings import Customer, Shop
-from ropewalk.systems.commerce.checkout.tax_index import TaxPlace, TaxRegions
+from ropewalk.systems.commerce.checkout.tax_index import TaxDistricts, TaxPlace, TaxRegions
 from ropewalk.systems.commerce.checkout.tax_records import OrderTax
 
 PAYMENTS: Final = "payments"
@@ -99,7 +99,7 @@ class Spent(msgspec.Struct, frozen=True, tag="spent", gc=False):
 
 Value = (
     Settings | Known | Session | Outcome | Spent | OrderKept | PaymentRow | Count | Agents | HourStart | Unsent
-    | discounts.Uses | discounts.Redeeming | TaxPlace | TaxRegions
+    | discounts.Uses | discounts.Redeeming | TaxPlace | TaxRegions | TaxDistricts
 )  # fmt: skip
 State = Mapping[str, Value]
 Writes = dict[str, Value | None]

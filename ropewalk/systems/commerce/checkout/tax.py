@@ -19,13 +19,11 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from ropewalk.systems.commerce.checkout.countries import country_code, folded
 from ropewalk.systems.commerce.checkout.documents import Address, Checkout, Note, SubLine, Total, sum_of
 from ropewalk.systems.commerce.checkout.pricing import INCOMPLETE
 from ropewalk.systems.commerce.checkout.tax_index import LocalTax, UnclearAddress
 from ropewalk.systems.commerce.checkout.tax_rates import LocalRate, rates_for
 from ropewalk.systems.commerce.checkout.tax_records import OrderTax, TaxAmount, TaxLine, apportion, line_discounts
-from ropewalk.systems.commerce.checkout.tax_warnings import lacks_leading_zero
 from ropewalk.systems.commerce.currencies import amount_text
 
 _MILLION: Final = 1_000_000
@@ -54,8 +52,7 @@ def with_tax(
     if isinstance(local, UnclearAddress):
         return _asking_for(checkout, local, address), None
     tax = _tax_of(checkout, local, tax_codes)
-    messages = (*checkout.messages, *_postcode_warnings(checkout, address))
-    return replace(checkout, totals=_totals(checkout, tax), messages=messages), tax
+    return replace(checkout, totals=_totals(checkout, tax)), tax
 
 
 def _address_field(checkout: Checkout, field: str) -> tuple[str, str]:
@@ -64,13 +61,6 @@ def _address_field(checkout: Checkout, field: str) -> tuple[str, str]:
         return "billing", f"$.payment.instruments[*].billing_address.{field}"
     [method] = checkout.fulfillment.methods
     return "shipping", f"$.fulfillment.methods[0].destinations[{method.destinations.index(method.selected)}].{field}"
-
-
-def _postcode_warnings(checkout: Checkout, address: Address) -> Iterator[Note]:
-    if lacks_leading_zero(country_code(address.address_country), folded(address.postal_code)):
-        kind, path = _address_field(checkout, "postal_code")
-        content = f"The {kind} address's postal_code lacks a digit, so its tax may be wrong. Add any leading zero."
-        yield Note("warning", "postal_code_too_short", path, content)
 
 
 def _asking_for(checkout: Checkout, unclear: UnclearAddress, address: Address) -> Checkout:

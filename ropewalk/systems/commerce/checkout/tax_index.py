@@ -2,6 +2,7 @@
 
     tax/COUNTRY                     the names of its regions, if a rate depends on them
     tax/COUNTRY/REGION/POSTCODE     the rates of one place; REGION and POSTCODE are empty if they name none
+    tax/districts                   present if British postcodes end at their district
 
 New tax settings replace all of these keys.
 
@@ -17,13 +18,14 @@ import msgspec
 from ropewalk.core import keys_after
 from ropewalk.systems.commerce.checkout.countries import country_code, folded
 from ropewalk.systems.commerce.checkout.documents import Address
+from ropewalk.systems.commerce.checkout.postcodes import ZIP_DIGITS, beginnings, british_beginnings, lacks_digits
 from ropewalk.systems.commerce.checkout.regions import region_name
 from ropewalk.systems.commerce.checkout.tax_rates import POSTCODE_LENGTH_MAX, LocalRate, TaxSettings, rates_for
 
 _AFTER_DIGITS: Final = ":"
 """A character that sorts between the digits and the letters."""
 
-_ZIP_DIGITS: Final = 5
+DISTRICTS: Final = "tax/districts"
 
 _COMPARED_MAX: Final = 100
 """How many ZIP+4 codes of one ZIP code a checkout compares. With more, it asks for the whole code."""
@@ -33,6 +35,10 @@ class TaxRegions(msgspec.Struct, frozen=True, tag="tax_regions", gc=False):
     """The codes of a country's regions, by each of their names."""
 
     codes: dict[str, str]
+
+
+class TaxDistricts(msgspec.Struct, frozen=True, tag="tax_districts", gc=False):
+    """The mark of settings in which `E1` is a British district. In those of versions 5 and 6, it matches `E14`."""
 
 
 class TaxPlace(msgspec.Struct, frozen=True, tag="tax_place", gc=False):
@@ -74,6 +80,11 @@ def index_of(settings: TaxSettings) -> dict[str, TaxRegions | TaxPlace]:
     return index
 
 
+def has_british_postcodes(settings: TaxSettings) -> bool:
+    """Return True if a rate depends on a British postcode."""
+    return any(rate.postcodes and country_code(rate.country) == "GB" for rate in settings.rates)
+
+
 def tax_at(
     index: Mapping[str, object], address: Address, *, included: bool, shipping_follows_goods: bool = False
 ) -> LocalTax | UnclearAddress:
@@ -91,20 +102,27 @@ def tax_at(
         areas.append(_area(country, region))
 
     postcode = folded(address.postal_code).upper()[:POSTCODE_LENGTH_MAX]
-    if not _is_sufficient(index, areas, postcode):
-        if country != "US" or len(postcode) != _ZIP_DIGITS or not postcode.isdigit():
+    matching = beginnings(postcode)
+    if country == "GB" and DISTRICTS in index:
+        if (districts := british_beginnings(postcode)) is None and _has_postcodes(index, areas):
+            return UnclearAddress("postal_code", "Use the whole postcode, such as E14 5AB.")
+        matching = districts or matching
+    elif lacks_digits(country, postcode) and _has_postcodes(index, areas):
+        return UnclearAddress("postal_code", "Use the whole postcode, with any leading zero.")
+    elif not _is_sufficient(index, areas, postcode):
+        if country != "US" or len(postcode) != ZIP_DIGITS or not postcode.isdigit():
             return UnclearAddress("postal_code", "Use the whole postcode, without a country's letters.")
         if not _is_uniform(index, areas, postcode):
             return UnclearAddress("postal_code", "Rates differ within this ZIP code. Use the ZIP+4 code.")
-    rates, overriding = _rates_at(index, areas, postcode)
+    rates, overriding = _rates_at(index, areas, matching)
     return LocalTax(rates, included, overriding, shipping_follows_goods)
 
 
 def _rates_at(
-    index: Mapping[str, object], areas: Sequence[str], postcode: str
+    index: Mapping[str, object], areas: Sequence[str], postcodes: Sequence[str]
 ) -> tuple[tuple[LocalRate, ...], tuple[int, ...]]:
-    """Return the rates for all beginnings of a postcode, and the positions of those that override local ones."""
-    stored = [index.get(area + postcode[:length]) for area in areas for length in range(len(postcode) + 1)]
+    """Return the rates for the beginnings of a postcode, and the positions of those that override local ones."""
+    stored = [index.get(area + postcode) for area in areas for postcode in postcodes]
     places = [each for each in stored if isinstance(each, TaxPlace)]
     rates = sorted((rate for place in places for rate in place.rates), key=lambda rate: rate.position)
     overriding = [position for place in places for position in place.overriding or ()]
@@ -121,7 +139,7 @@ def _is_uniform(index: Mapping[str, object], areas: Sequence[str], zip_code: str
     }
     if len(longer) > _COMPARED_MAX:
         return False
-    places = [_rates_at(index, areas, each) for each in (zip_code, *sorted(longer))]
+    places = [_rates_at(index, areas, beginnings(each)) for each in (zip_code, *sorted(longer))]
     for tax_code in sorted({"", *(rate.tax_code or "" for rates, _ in places for rate in rates)}):
         charged = [rates_for(rates, tax_code, overriding=overriding) for rates, overriding in places]
         first, *others = ({(each.title, each.millionths, each.on_shipping) for each in rates} for rates in charged)
@@ -136,11 +154,13 @@ def _area(country: str, region: str) -> str:
 
 def _is_sufficient(index: Mapping[str, object], areas: Sequence[str], postcode: str) -> bool:
     """Return False if a postcode is cut off, or begins with a letter while the rates' begin with digits."""
-
-    def has_postcode(*, after: str, prefix: str = "") -> bool:
-        following = ((area, key) for area in areas for key in keys_after(index, area + after, limit=1))
-        return any(key.startswith(area + prefix) for area, key in following)
-
-    if has_postcode(after=postcode, prefix=postcode):
+    if _has_postcodes(index, areas, after=postcode, prefix=postcode):
         return False
-    return postcode[:1].isdigit() or not has_postcode(after="") or has_postcode(after=_AFTER_DIGITS)
+    if postcode[:1].isdigit() or not _has_postcodes(index, areas):
+        return True
+    return _has_postcodes(index, areas, after=_AFTER_DIGITS)
+
+
+def _has_postcodes(index: Mapping[str, object], areas: Sequence[str], *, after: str = "", prefix: str = "") -> bool:
+    following = ((area, key) for area in areas for key in keys_after(index, area + after, limit=1))
+    return any(key.startswith(area + prefix) for area, key in following)

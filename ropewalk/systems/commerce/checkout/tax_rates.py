@@ -53,8 +53,8 @@ class TaxRate(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defa
     """A tax of `percent` in a country, optionally only in some `regions`, or where postcodes begin with `postcodes`.
 
     With `tax_code`, it applies only to variants with that code. With `on_shipping`, it applies to shipping too.
-    A rate with `tax_code` yields to a general rate for a smaller place, unless `overrides_local_rates` is true. False
-    confirms that it should yield, and silences the warning.
+    A rate with `tax_code` yields to a general rate for a smaller place, unless `overrides_local_rates` is true. New
+    settings in which that happens must say true or false.
     """
 
     title: _Name
@@ -81,7 +81,8 @@ class TaxSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A shop's tax rates. Tax is added to prices and shipping rates, unless it is `included` in them.
 
     `regions` has, by country, the code of each region with its other names. The US and Canada are built in.
-    With `shipping_follows_goods`, shipping is spread over the shipped lines, and taxed at their rates.
+    With `shipping_follows_goods`, shipping is spread over the shipped lines, and taxed at their rates. `PUT /shop`
+    sets it by default.
     """
 
     rates: Annotated[tuple[TaxRate, ...], msgspec.Meta(max_length=TAX_RATES_MAX)]

@@ -61,10 +61,10 @@ def _refunds_in(order: Order) -> list[dict[str, Any]]:
 
 
 def _identity(adjustment: Mapping[str, Any]) -> object:
-    return str(adjustment.get("id")), refunded_in([adjustment]), tuple(sorted(_units(adjustment).items()))
+    return str(adjustment.get("id")), refunded_in([adjustment]), tuple(sorted(units_in(adjustment).items()))
 
 
-def _units(adjustment: Mapping[str, Any]) -> Counter[str]:
+def units_in(adjustment: Mapping[str, Any]) -> Counter[str]:
     """Return the units that an adjustment names, by line id. `PUT /orders/{id}` stores any value there."""
     units = Counter[str]()
     named = adjustment.get("line_items")
@@ -78,7 +78,7 @@ def _units(adjustment: Mapping[str, Any]) -> Counter[str]:
 def _shares(adjustment: Mapping[str, Any], order: Order, tax: OrderTax, left: _Rows) -> _Rows:
     """Spread a refund over the units that it names, their shipping, all shipping, and then all that is left."""
     refundable = [sum(row) for row in left]
-    units, count = _units(adjustment), len(order.line_items)
+    units, count = units_in(adjustment), len(order.line_items)
     of_units = [
         _divided_up(sum(taxed.amounts) * units[line.id], line.quantity.original)
         for line, taxed in zip(order.line_items, tax.lines[:count], strict=True)

@@ -1,4 +1,4 @@
-"""What an agent asks in vain is reported to it and to the operator, and repeating the shop's own values is not."""
+"""What an agent asks in vain is reported in a checkout, and refused in a payment or an order."""
 
 import copy
 
@@ -18,9 +18,14 @@ async def client(monkeypatch):
         yield client
 
 
-def warned(response):
-    assert response.is_success, response.text
-    return [each.removeprefix('299 - "').partition(" is ignored")[0] for each in response.headers.get_list("warning")]
+def refused(response):
+    """Return the path of the member that a response refuses, or None for a success."""
+    assert "warning" not in response.headers
+    if response.is_success:
+        return None
+    [message] = response.json()["messages"]
+    assert (response.status_code, message["code"]) == (422, "unsupported")
+    return message["path"]
 
 
 async def test_a_checkout_warns_of_each_ignored_member_and_stays_ready(client):
@@ -63,39 +68,56 @@ async def test_an_option_goes_to_the_group_that_it_names_whatever_its_position(c
     assert await options(first, second, line_items=checkout["line_items"][1:]) == ["van"]
 
 
-async def test_a_payment_warns_of_a_mandate_and_of_an_address_that_was_not_taxed(client):
-    await client.put("/shop", json={**SHOP, "tax": {"rates": [{"title": "VAT", "percent": 19, "country": "DE"}]}})
+async def test_a_payment_with_a_mandate_or_an_address_that_has_another_tax_is_refused(client):
+    rate = {"title": "Tax", "percent": 4, "country": "US", "regions": ["NY"]}
+    await client.put("/shop", json={**SHOP, "tax": {"rates": [rate]}})
     await client.post(
         "/catalogue", content="Title,SKU,Price,Inventory quantity,Requires shipping\nSong,song,1,9,FALSE"
     )
-    billed = {"instruments": [{"billing_address": {"address_country": "FR"}}]}
-    for country, more, expected in (
-        ("France", {}, []),
-        ("DE", {"ap2": {"checkout_mandate": "x"}}, ["ap2", "billing_address"]),
+    taxed = {"address_country": "US", "address_region": "NY", "postal_code": "10001"}
+    elsewhere = "$.payment.instruments[*].billing_address"
+    checkout = await create(client, line_items=lines(song=1), payment={"instruments": [{"billing_address": taxed}]})
+    for billing, more, expected in (
+        (taxed, {"ap2": {"checkout_mandate": "x"}}, "$.ap2"),
+        ({"address_country": "DE"}, {}, elsewhere),
+        ({"address_region": "NJ"}, {}, elsewhere),
+        ({"address_country": "USA", "address_region": "New York", "postal_code": "14201-1234"}, {}, None),
     ):
-        checkout = await create(client, line_items=lines(song=1), payment=billed)
+        assert (await client.get("/payments")).json()["items"] == []
         body = paying() | more
-        body["payment"]["instruments"][0]["billing_address"] = {"address_country": country, "postal_code": "10115"}
-        assert warned(await client.post(f"/checkout-sessions/{checkout['id']}/complete", json=body)) == expected
+        body["payment"]["instruments"][0]["billing_address"] = billing
+        assert refused(await client.post(f"/checkout-sessions/{checkout['id']}/complete", json=body)) == expected
 
 
-async def test_changing_an_order_warns_of_what_stays_as_it_was(client):
-    checkout = await create(client, fulfillment=shipping())
+async def test_a_change_that_an_order_cannot_take_is_refused_whole(client):
+    checkout = await create(client, line_items=lines(rose=2), fulfillment=shipping())
     done = await client.post(f"/checkout-sessions/{checkout['id']}/complete", json=paying())
     path = f"/orders/{done.json()['order']['id']}"
-    order = (await client.get(path)).json()
-    event = {"id": "e", "occurred_at": "2026-01-01T00:00:00Z", "type": "shipped"}
-    order["fulfillment"]["events"] = [event | {"line_items": [{"id": "li_1", "quantity": 1}]}]
-    assert warned(await client.put(path, json=order)) == []
+    before = (await client.get(path)).json()
+    note = {"id": "e", "occurred_at": "2026-01-01T00:00:00Z", "line_items": [{"id": "li_1", "quantity": 1}]}
+    order = copy.deepcopy(before)
+    order["fulfillment"]["events"] = [note | {"type": "shipped"}]
+    amount = {"totals": [{"type": "total", "amount": -3500}]}
+    order["adjustments"] = [note | amount | {"type": "refund", "status": "completed"}]
 
-    edited = copy.deepcopy(order)
-    edited["line_items"][0]["quantity"]["total"] = 0
-    edited["totals"][-1]["amount"] = 1
-    edited["fulfillment"]["expectations"][0]["destination"]["street_address"] = "3 Dock"
-    edited["fulfillment"]["events"][0]["line_items"][0]["id"] = "rose"
-    amounts = {"line_items": [{"id": "li_1", "quantity": -1}], "totals": [{"type": "total", "amount": -3500}]}
-    edited["adjustments"] = [event | {"type": "return", "status": "completed"} | amounts]
-    assert warned(await client.put(path, json=edited)) == [
-        *("line_items", "totals", "fulfillment.expectations", "fulfillment.events[].line_items"),
-        *("adjustments[].line_items", "adjustments[].totals"),
-    ]
+    for member, part, edit in (
+        ("line_items", lambda each: each["line_items"][0]["quantity"], {"total": 0}),
+        ("totals", lambda each: each["totals"][-1], {"amount": 1}),
+        (
+            "fulfillment.expectations",
+            lambda each: each["fulfillment"]["expectations"][0]["destination"],
+            {"street_address": "3 Dock"},
+        ),
+        (
+            "fulfillment.events[0].line_items",
+            lambda each: each["fulfillment"]["events"][0]["line_items"][0],
+            {"id": "rose"},
+        ),
+        ("adjustments[0].line_items", lambda each: each["fulfillment"], {"events": []}),
+        ("adjustments[0].totals", lambda each: each["adjustments"][0], {"type": "credit"}),
+    ):
+        edited = copy.deepcopy(order)
+        part(edited).update(edit)
+        assert refused(await client.put(path, json=edited)) == f"$.{member}"
+    assert (await client.get(path)).json() == before
+    assert refused(await client.put(path, json=order)) is None

@@ -3,13 +3,16 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 from http import HTTPStatus
+from pathlib import Path
 from typing import Any
 from uuid import uuid4
 
 import pytest
 
+from ropewalk.systems.commerce.service import commerce
 from tests import patient_httpx as httpx
-from tests.systems.commerce.checkout.shops import begin, lines, paying, shipping, shop_client
+from tests.access.secured import access_folder, secured
+from tests.systems.commerce.checkout.shops import begin, lines, open_shop, paying, shipping, shop_client
 
 SESSIONS = "/checkout-sessions"
 
@@ -129,7 +132,31 @@ def test_the_buyer_and_what_they_agree_to_are_kept() -> None:
     run(body)
 
 
-def test_a_known_buyer_chooses_among_their_addresses() -> None:
+def run_with_key(body: Callable[[httpx.AsyncClient], Awaitable[None]], folder: Path) -> None:
+    """Run a test with the key of the shop's own storefront."""
+
+    async def main() -> None:
+        async with secured(commerce, access_folder(folder)) as served:
+            served.http.headers.update(served.admin)
+            await open_shop(served.http)
+            await body(served.http)
+
+    asyncio.run(main())
+
+
+def test_a_caller_without_a_credential_neither_sees_nor_saves_a_buyers_addresses() -> None:
+    async def body(client: httpx.AsyncClient) -> None:
+        buyer, method = {"email": "ada@example.com"}, {"type": "shipping"}
+        pier = {"street_address": "2 Pier", "address_country": "CA"}
+        own = await create(client, buyer=buyer, fulfillment={"methods": [{**method, "destinations": [pier]}]})
+        assert [each["street_address"] for each in own["fulfillment"]["methods"][0]["destinations"]] == ["2 Pier"]
+        visitor = await create(client, buyer=buyer, fulfillment={"methods": [method]})
+        assert "destinations" not in visitor["fulfillment"]["methods"][0]
+
+    run(body)
+
+
+def test_a_known_buyer_chooses_among_their_addresses(tmp_path: Path) -> None:
     async def body(client: httpx.AsyncClient) -> None:
         session = await create(client, buyer={"email": "Ada@example.com"})
         shown = await change(client, session, fulfillment={"methods": [{"type": "shipping"}]})
@@ -138,10 +165,10 @@ def test_a_known_buyer_chooses_among_their_addresses() -> None:
         shown = await change(client, session, fulfillment={"methods": [{"type": "shipping", "destinations": [same]}]})
         assert [each["id"] for each in shown["fulfillment"]["methods"][0]["destinations"]] == ["home"]
 
-    run(body)
+    run_with_key(body, tmp_path)
 
 
-def test_a_new_address_is_there_at_the_next_checkout() -> None:
+def test_a_new_address_is_there_at_the_next_checkout(tmp_path: Path) -> None:
     async def body(client: httpx.AsyncClient) -> None:
         buyer = {"email": "ben@example.com"}
         method = {"type": "shipping"}
@@ -154,7 +181,7 @@ def test_a_new_address_is_there_at_the_next_checkout() -> None:
         assert wanted[0]["id"]
         assert later["fulfillment"]["methods"][0]["destinations"] == wanted
 
-    run(body)
+    run_with_key(body, tmp_path)
 
 
 def test_lines_are_shipped_one_by_one_if_the_agent_can_show_that() -> None:
@@ -219,7 +246,7 @@ def test_what_has_ended_stays_as_it_is(ends: str) -> None:
 def test_any_card_and_a_bound_token_pay(credential: dict[str, object]) -> None:
     async def body(client: httpx.AsyncClient) -> None:
         instrument = {"id": "i", "handler_id": "mock_payment_handler", "type": "card", "credential": credential}
-        said = {"payment": {"instruments": [instrument]}, "ap2": {"checkout_mandate": "eyJ"}, "risk_signals": {}}
+        said = {"payment": {"instruments": [instrument]}, "risk_signals": {}}
         done = await client.post(f"{await begin(client, rose=1)}/complete", json=said)
         assert done.json()["status"] == "completed", done.text
 

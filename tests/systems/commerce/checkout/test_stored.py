@@ -3,14 +3,15 @@
 from datetime import UTC, datetime
 from pathlib import Path
 
+import pytest
 from msgspec.structs import replace
 
 from ropewalk.coordination.sagas.messages import ListSagas
 from ropewalk.core import decode_value, encode_value
 from ropewalk.storage import MemorySegmentStore
 from ropewalk.systems.commerce.checkout.discounts import Redeeming, Uses
-from ropewalk.systems.commerce.checkout.documents import Buyer, Order, Progress
-from ropewalk.systems.commerce.checkout.messages import FindOrders, PaymentRow, RefundRow
+from ropewalk.systems.commerce.checkout.documents import Address, Buyer, Order, Progress
+from ropewalk.systems.commerce.checkout.messages import FindOrders, GetLocalTax, PaymentRow, RefundRow
 from ropewalk.systems.commerce.checkout.order_records import count_unsent
 from ropewalk.systems.commerce.checkout.settings import Discount
 from ropewalk.systems.commerce.checkout.state import (
@@ -22,6 +23,7 @@ from ropewalk.systems.commerce.checkout.state import (
     order_key,
     payment_key,
 )
+from ropewalk.systems.commerce.checkout.tax_index import LocalTax
 from ropewalk.systems.commerce.service import commerce
 from ropewalk.systems.commerce.unsent_units import CountUnsent
 from tests.stored import replay
@@ -107,3 +109,12 @@ def test_a_stored_log_of_version_6_replays_with_its_shares_of_shipping() -> None
     shares = [(each["shipping_of"], each["net"], each["taxes"][0]["amount"]) for each in record["tax"]["lines"][2:]]
     assert shares == [("li_1", 350, 67), ("li_2", 150, 11)]
     assert [each["lines"] for each in record["tax"]["refunds"]] == [[[0, 0], [1500, 105], [0, 0], [150, 11]]]
+
+
+@pytest.mark.parametrize(("version", "titles"), [("6-districts", ["E1"]), ("7", [])])
+def test_stored_settings_match_british_postcodes_by_their_own_version(version: str, titles: list[str]) -> None:
+    """Each log has the settings with one rate, for the postcode `E1`."""
+    machine = commerce.machine(MemorySegmentStore(), commerce.places[0])
+    replay(Path(__file__).parent / "stored" / f"version-{version}.txt", machine)
+    query = GetLocalTax(Address(address_country="GB", postal_code="E14 5AB"))
+    assert [each.title for each in decode_value(machine.read(encode_value(query)), LocalTax).rates] == titles

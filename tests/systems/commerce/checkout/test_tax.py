@@ -12,11 +12,11 @@ from ropewalk.core import encode_value
 from ropewalk.systems.commerce.checkout.documents import Address, Item, Order, OrderLine, Progress, Units
 from ropewalk.systems.commerce.checkout.messages import GetLocalTax, Look, PutShop
 from ropewalk.systems.commerce.checkout.state import OrderKept
+from ropewalk.systems.commerce.checkout.tax_checks import ambiguities_in
 from ropewalk.systems.commerce.checkout.tax_index import UnclearAddress, index_of, tax_at
 from ropewalk.systems.commerce.checkout.tax_rates import TaxSettings, rates_for
 from ropewalk.systems.commerce.checkout.tax_records import OrderTax, TaxAmount, TaxLine
 from ropewalk.systems.commerce.checkout.tax_refunds import with_refunded_tax
-from ropewalk.systems.commerce.checkout.tax_warnings import tax_warnings
 from ropewalk.systems.commerce.service import commerce
 from tests.cli.running import ropewalk
 from tests.runtime.served import client_of
@@ -35,7 +35,7 @@ RATES = [
     {"title": "VAT", "percent": 7, "country": "Germany", "tax_code": "books"},
     {"title": "IVA", "percent": 0, "country": "ES", "regions": ["CN", "Canarias"]},
     {"title": "IVA", "percent": 21, "country": "ES"},
-    {"title": "IVA", "percent": 4, "country": "ES", "tax_code": "books"},
+    {"title": "IVA", "percent": 4, "country": "ES", "tax_code": "books", "overrides_local_rates": False},
     {"title": "QST", "percent": 9.975, "country": "CA", "regions": ["QC"]},
     {"title": "VAT", "percent": 20, "country": "GB", "postcodes": ["BT"]},
 ]
@@ -53,7 +53,7 @@ async def client(monkeypatch):
     monkeypatch.setenv("SIMULATION_SECRET", "s3cret")
     async with shop_client() as client:
         assert (await client.post("/catalogue", content=GOODS)).json()["errors"] == []
-        await set_tax(client, rates=RATES)
+        await set_tax(client, rates=RATES, shipping_follows_goods=False)
         yield client
 
 
@@ -105,6 +105,9 @@ def noted(id_, amount, **more):
         ("US,New Yrok,10001", "", "address_region"),
         ("US,NY,", "", "postal_code"),
         ("US,NY,10", "", "postal_code"),
+        ("US,NY,501", "", "postal_code"),
+        ("US,NY,6390-1234", "", "postal_code"),
+        ("US,MA,2134", "", []),
         ("US,NY,NY 10001", "", "postal_code"),
         ("Canada,Québec,", "", ["9.975"]),
         ("DE,,", "unknown", ["19"]),
@@ -163,7 +166,7 @@ async def test_added_tax_follows_discounts_and_is_refunded_at_the_orders_own_rat
 
 
 async def test_included_tax_itemizes_the_total_and_a_revoked_order_returns_it(client):
-    await set_tax(client, rates=RATES, included=True)
+    await set_tax(client, rates=RATES, included=True, shipping_follows_goods=False)
     checkout = await create(client, line_items=lines(rose=1, book=1), fulfillment=to("DE"))
     itemized = {"Total, including 7.09 USD tax": 5070, "Net": 4361, "VAT 19%": 559 + 80, "VAT 7%": 70}
     assert totals(checkout) == {"subtotal": 4570, "Shipping": 500, **itemized}
@@ -203,14 +206,14 @@ def settings(*rates, **options):
         ([CITY | {"postcodes": ["15"]}, CLOTHING | {"postcodes": ["19"]}], "0", False),
     ],
 )
-def test_a_tax_code_outranks_a_place_if_declared_and_is_otherwise_reported_as_hidden(rates, percent, is_hidden):
+def test_a_tax_code_outranks_a_place_if_declared_and_is_otherwise_refused_as_hidden(rates, percent, is_hidden):
     tax = settings(STATE, *rates)
     address = Address(address_country="US", address_region="PA", postal_code="19103")
     local = tax_at(index_of(tax), address, included=False)
     assert [each.percent_text for each in rates_for(local.rates, "Clothing", overriding=local.overriding)] == [
         percent
     ]
-    assert ["overrides_local_rates" in each for each in tax_warnings(tax)] == [True] * is_hidden
+    assert ["overrides_local_rates" in each for each in ambiguities_in(tax)] == [True] * is_hidden
 
 
 @pytest.mark.parametrize(
@@ -218,13 +221,20 @@ def test_a_tax_code_outranks_a_place_if_declared_and_is_otherwise_reported_as_hi
     [
         (settings(STATE, CITY | {"title": "Sales\N{NO-BREAK SPACE}Tax "}), ["tax.rates[1].title"]),
         (settings(VAT, VAT | {"title": "Vat", "country": "AT"}), []),
-        (settings(STATE | {"postcodes": ["191", "2134", "21341234"]}), ["tax.rates[0].postcodes"]),
+        (settings(VAT, VAT | {"title": "VAT\N{ZERO WIDTH SPACE}"}), ["tax.rates[1].title"]),
+        (settings(CITY | {"regions": []}, STATE | {"title": "Sales Tax"}), ["tax.rates[0].title"]),
+        (settings(CITY, CITY | {"title": "SALES TAX", "postcodes": ["152"]}), []),
+        (settings(STATE | {"postcodes": ["191", "1910", "2134", "21341234"]}), ["tax.rates[0].postcodes"] * 2),
+        (settings(STATE | {"regions": ["PR"], "postcodes": ["009", "901"]}), ["tax.rates[0].postcodes"]),
+        (settings(STATE | {"regions": ["MA", "MD"], "postcodes": ["213", "2134"]}), ["tax.rates[0].postcodes"]),
+        (settings(STATE | {"regions": ["TN"], "postcodes": ["42223"]}), []),
+        (settings(VAT | {"postcodes": ["010", "0106", "1067"]}), ["tax.rates[0].postcodes"]),
         (settings(VAT | {"country": "AT", "postcodes": ["1010"]}, STATE | {"postcodes": ["02134"]}), []),
         (settings(STATE, shipping_follows_goods=True), ["tax.shipping_follows_goods"]),
     ],
 )
-def test_probable_mistakes_are_reported_with_their_field(tax, paths):
-    assert [each.partition(": ")[0] for each in tax_warnings(tax)] == paths
+def test_ambiguous_settings_are_found_with_their_field(tax, paths):
+    assert [each.partition(": ")[0] for each in ambiguities_in(tax)] == paths
 
 
 @pytest.mark.parametrize(
@@ -237,16 +247,46 @@ def test_a_zip_code_suffices_if_its_longer_codes_pay_the_same(differences, suffi
     assert isinstance(local, UnclearAddress) != suffices
 
 
-async def test_saving_rates_warns_the_sender_and_the_operator_and_a_short_zip_code_the_buyer(client, caplog):
-    hidden = [CLOTHING | {"tax_code": f"größe\n{number}"} for number in range(7)]
+@pytest.mark.parametrize(
+    ("postcode", "titles"),
+    [
+        ("E1 4AB", ["E", "E1"]),
+        ("E1W 1AA", ["E", "E1"]),
+        ("e145ab", ["E", "E14", "E145"]),
+        ("E14 9AB", ["E", "E14"]),
+        ("EH1 1AA", []),
+        ("E14", None),
+    ],
+)
+async def test_a_british_postcode_ends_at_its_area_or_district(client, postcode, titles):
+    rates = [
+        {"title": each, "percent": 1, "country": "GB", "postcodes": [each]} for each in ("E", "E1", "E14", "E145")
+    ]
+    await set_tax(client, rates=rates)
+    checkout = await create(client, fulfillment=to("GB", "", postcode))
+    assert checkout["status"] == ("incomplete" if titles is None else "ready_for_complete")
+    assert [each["display_text"][:-3] for each in checkout["totals"] if each["type"] == "tax"] == (titles or [])
+
+
+async def test_shipping_follows_the_goods_by_default_and_saved_settings_can_be_saved_again(client):
+    for rates, follows in ([STATE], None), ([VAT], True):
+        await set_tax(client, rates=rates)
+        saved = (await client.get("/shop")).json()
+        assert saved["tax"].get("shipping_follows_goods") is follows
+        assert (await client.put("/shop", json=saved)).json() == saved
+    assert totals(await create(client, line_items=lines(bread=1), fulfillment=to("DE")))["total"] == 1500
+
+
+async def test_ambiguous_rates_are_refused_and_a_short_zip_code_leaves_a_checkout_incomplete(client):
+    before = (await client.get("/shop")).json()
+    hidden = [CLOTHING | {"tax_code": f"code {number}"} for number in range(7)]
     response = await client.put("/shop", json={**SHOP, "tax": {"rates": [CITY, *hidden]}})
-    warnings = (await client.get("/shop/warnings")).json()["warnings"]
-    headers = [json.loads(each.removeprefix("299 - ")) for each in response.headers.get_list("warning")]
-    assert headers == [*warnings[:5], "GET /shop/warnings lists all 7 warnings."]
-    assert warnings[0] in caplog.text
-    checkout = await create(client, fulfillment=to("US", "MA", "2134"))
-    assert checkout["status"] == "ready_for_complete"
-    assert [each["code"] for each in checkout["messages"]] == ["postal_code_too_short"]
+    assert (response.status_code, response.json()["detail"].count("overrides_local_rates")) == (422, 5)
+    assert response.json()["detail"].endswith("The rates have 7 such mistakes in all.")
+    assert (await client.get("/shop")).json() == before
+    checkout = await create(client, fulfillment=to("US", "NY", "6390"))
+    assert checkout["status"] == "incomplete"
+    assert "leading zero" in checkout["messages"][0]["content"]
     refused = await client.put("/shop", json={"tax": {"rates": [STATE | {"overrides_local_rates": True}]}})
     assert "tax.rates[0].overrides_local_rates" in refused.json()["detail"]
 
