@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from ropewalk.http.builtin_routes.event_routes import FEEDS, FOLLOWING_OPERATIONS, GetFeeds, with_feed
     from ropewalk.http.clients.blocking_client import BlockingClient
     from ropewalk.http.clients.client import ServiceClient, connect
-    from ropewalk.http.clients.httpx_clients import ClientCredentials, async_http_client
+    from ropewalk.http.clients.httpx_clients import ClientCredentials, async_http_client, tls_needed
     from ropewalk.http.clients.transport import HttpRequest, ask, call, check_url, open_client
     from ropewalk.http.command_batcher import CommandBatcher, CommandFailure
     from ropewalk.http.companions import ask_as, call_companion, with_companions
@@ -160,6 +160,7 @@ __all__ = [
     "serving_application",
     "stream_of",
     "submit_requests",
+    "tls_needed",
     "unless_disconnected",
     "upload_of",
     "whole_response",

@@ -21,9 +21,9 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from ropewalk.core import InMemory, VectorClock, encode_message
-from ropewalk.errors import NotAccepted
+from ropewalk.errors import NotAccepted, OutcomeUnknown
 from ropewalk.host import RetryLoop
-from ropewalk.http import ForwardedRequest, Forwarder, parse_uint
+from ropewalk.http import ForwardedRequest, Forwarder, parse_uint, tls_needed
 from ropewalk.runtime import BYTES, Operation, Parameter, Reply, ServiceHandle
 from ropewalk.storage import ANY_STALENESS, BlobRef, ReadLevel
 from ropewalk.systems.media.limits import FOLLOW_AGAIN_S, FOLLOW_S, KEYS_READ
@@ -32,6 +32,7 @@ from ropewalk.systems.media.messages import File, GetBlobs, GetTitle, GetValues,
 from ropewalk.systems.media.recordings import is_internal
 
 _PATH: Final = "/following"
+_SECURED: Final = "The publisher has access control. Start this node with --access and its group key."
 _ANSWER_S: Final = 5.0
 """The time allowed for a response, on top of its long-poll wait."""
 
@@ -141,9 +142,16 @@ class Elsewhere:
 
     async def _ask(self, query: str, *, wait_s: float) -> bytes:
         request = ForwardedRequest("GET", f"{_PATH}?{query}&chunks=true".encode(), wait_s=wait_s, is_peer=True)
-        response = await self._publisher.answer(request, deadline_s=wait_s + _ANSWER_S)
+        try:
+            response = await self._publisher.answer(request, deadline_s=wait_s + _ANSWER_S)
+        except (NotAccepted, OutcomeUnknown):
+            # A publisher that has been secured can't even answer 401 without TLS.
+            for url in [each for each in self._publisher.urls if each.startswith("http:")]:
+                if await asyncio.to_thread(tls_needed, url):
+                    raise _ShutOut(_SECURED) from None
+            raise
         if response.status == HTTPStatus.UNAUTHORIZED:
-            raise _ShutOut("The publisher has access control. Start this node with --access and its group key.")
+            raise _ShutOut(_SECURED)
         if response.status != HTTPStatus.OK:
             raise NotAccepted(f"The publisher answered with status {response.status}.")
         return response.body

@@ -58,7 +58,11 @@ class Section(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Segment(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One segment of a playlist. `source` is the encoder's own media sequence number for it."""
+    """One segment of a playlist. `source` is the encoder's own media sequence number for it.
+
+    `title` has the title of its EXTINF, and then a line for each tag that is passed on, such as an advertising cue.
+    Release 0.9.0 stores and serves that text unchanged, so its replicas and edge nodes need no other format.
+    """
 
     file: Named
     duration_us: int
@@ -141,7 +145,7 @@ class MediaList(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     """A media playlist. `number` is the media sequence number of its first segment.
 
     `playlist_type` is EXT-X-PLAYLIST-TYPE: EVENT, VOD or empty. `longest_us` is the longest duration that the
-    playlist has had. `tags` apply to the whole playlist, and are passed to players unchanged. `files` are the paths
+    playlist has had. `tags` apply to the whole playlist or follow its end, and are passed on. `files` are the paths
     that those tags may name. `was_live` marks a playlist that its encoder has ended, and may continue.
     With `earlier`, it has only its newest segments, and the others are in chunks.
     """

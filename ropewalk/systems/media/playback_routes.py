@@ -54,6 +54,7 @@ LINKED: Final = "ropewalk.media.linked"
 """The ASGI scope key that marks a request with a signed link."""
 
 _CHECKED: Final = "public, no-cache"
+_OWNER: Final = {"title": "title"}
 
 # The fast path for segments: a node that knows the title and has the file sends it without a task per request.
 #
@@ -196,6 +197,7 @@ class Playing:
                 group="playing",
                 errors=readable_problem,
                 needs="browse",
+                owner=_OWNER,
             ),
             Operation(
                 method="GET",
@@ -208,6 +210,7 @@ class Playing:
                 errors=readable_problem,
                 at_hand=self.at_hand.answer,
                 needs="browse",
+                owner=_OWNER,
             ),
             Operation(
                 method="OPTIONS",

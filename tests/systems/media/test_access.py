@@ -8,7 +8,7 @@ import secrets
 import subprocess
 import sys
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from hashlib import sha256
 from pathlib import Path
@@ -16,8 +16,10 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from ropewalk.access import AccessFolder, is_valid_link, sign_link
+from ropewalk import open_engine, open_node
+from ropewalk.access import AccessFolder, is_valid_link, open_guarded_nodes, sign_link
 from ropewalk.errors import Rejected
+from ropewalk.http import serving
 from ropewalk.runtime.extensions import SERVERS
 from ropewalk.systems.media.edges import open_media_edge
 from ropewalk.systems.media.service import media_with
@@ -114,8 +116,9 @@ def test_a_publisher_is_limited_to_its_title(tmp_path: Path, caplog: pytest.LogC
                 assert (await http.put(f"{url}/wedding/c.ts", content=b"1", headers=own)).status_code == 403
                 assert (await http.delete(f"{url}/wedding/", headers=own)).status_code == 403
                 assert (await http.put(f"{url}/access/c.ts", content=b"1", headers=media.admin)).status_code == 422
-                for path in ("/titles/wedding", "/copies/wedding", "/events", "/state"):
+                for path in ("/titles/wedding", "/copies/wedding", "/events", "/state", "/wedding", "/wedding/0.ts"):
                     assert (await http.get(url + path, headers=own)).status_code == 403
+                assert (await http.get(f"{url}/holiday/0.ts", headers=own)).content == SEGMENT
                 for headers, query, titles in (
                     (own, "", ["holiday"]),
                     (own, "?after=holiday", []),
@@ -224,6 +227,32 @@ def test_an_edge_without_access_plays_nothing_of_a_guarded_publisher(
             assert (await media.http.get(f"{edge}/health")).status_code == 503
 
     monkeypatch.setattr("ropewalk.systems.media.edges._FIRST_S", 0.0)
+    asyncio.run(run())
+
+
+@pytest.mark.parametrize("tls", ["false", "true"])
+def test_an_open_edge_stops_playing_when_its_publisher_is_secured(tmp_path: Path, tls: str) -> None:
+    async def run() -> None:
+        access_folder(tmp_path / "acc", tls=tls)
+        async with AsyncExitStack() as stack:
+            http = await stack.enter_async_context(httpx.AsyncClient())
+            service = media_with(Store(tmp_path / "open"))
+            async with (
+                open_node(service, open_engine("memory:")) as node,
+                serving(node, port=0) as url,
+                SERVERS.of(service)["gossip"](node),
+            ):
+                for name, body in (("0.ts", SEGMENT), ("index.m3u8", LIST)):
+                    (await http.put(f"{url}/holiday/{name}", content=body)).raise_for_status()
+                edge = await stack.enter_async_context(open_media_edge(url, tmp_path / "edge"))
+                await answers(http, f"{edge}/holiday/0.ts", 200, {})
+            guarded = open_guarded_nodes(
+                [media_with(Store(tmp_path / "blobs"))], open_engine("memory:"), access=tmp_path / "acc" / "node"
+            )
+            async with guarded as nodes, serving(nodes, port=httpx.URL(url).port):
+                for name in "0.ts", "index.m3u8":
+                    await answers(http, f"{edge}/holiday/{name}", 404, {})
+
     asyncio.run(run())
 
 

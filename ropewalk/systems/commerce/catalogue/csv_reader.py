@@ -177,6 +177,7 @@ class Reading:
         self._blank: set[str] = set()
         self._bad: dict[str, None] = {}
         self.flawed: set[str] = set()
+        self._gift_cards: set[str] = set()
         self._option_lines: dict[str, int] = {}
         self._before = ""
         self._begun: dict[str, _Product] = {}
@@ -305,6 +306,12 @@ class Reading:
                 product.cells = {**found[0], **product.cells}
                 if found[1] is not None:
                     raise found[1]
+                if not is_false(found[0].get("gift_card", "FALSE")) and is_on_sale(product.cells):
+                    self._gift_cards.add(handle)
+            if handle in self._gift_cards:
+                raise _BadColumn(
+                    "gift_card", "The shop issues no codes, so it can't sell a gift card. Remove this row."
+                )
             variant = self._variant(line, texts, size, handle)
         except _BadColumn as error:
             self._flaw(handle)

@@ -28,7 +28,6 @@ def _is_true(text: str) -> bool:
 _shopify: Final = partial(IgnoredElement, "Shopify CSV")
 
 _BY_COLUMN: Final = {
-    "gift_card": _Rule(_shopify("Gift card", "It is sold as ordinary goods, and no code is issued."), _is_true),
     "charge_tax": _Rule(
         _shopify("Charge tax", "It is neither TRUE nor FALSE, so the variant is taxed."),
         lambda text: not _is_true(text) and not is_false(text),

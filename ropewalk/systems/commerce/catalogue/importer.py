@@ -21,7 +21,7 @@ import msgspec
 
 from ropewalk.core import DEADLINE_MAX_S, Checksum
 from ropewalk.host import open_tasks
-from ropewalk.http import CallOptions, ask_as, report_ignored
+from ropewalk.http import CallOptions, report_ignored
 from ropewalk.runtime import Reply, ServiceHandle
 from ropewalk.storage import STRONG
 from ropewalk.systems.commerce.catalogue import service as catalogue
@@ -29,12 +29,11 @@ from ropewalk.systems.commerce.catalogue.bulk_requests import BulkWriter, by_par
 from ropewalk.systems.commerce.catalogue.cells import quoted
 from ropewalk.systems.commerce.catalogue.csv_files import lines_of
 from ropewalk.systems.commerce.catalogue.csv_reader import Batch, Error, Reading
-from ropewalk.systems.commerce.catalogue.limits import CHANGES_MAX
+from ropewalk.systems.commerce.catalogue.limits import CHANGES_MAX, VARIANTS_MAX
 from ropewalk.systems.commerce.catalogue.messages import (
     OTHER,
     Change,
     GetFile,
-    GetOwners,
     NoteFile,
     PreviewProducts,
     ProductRows,
@@ -86,11 +85,14 @@ async def import_file(
     with SpooledTemporaryFile(_PIECE_BYTES) as spool:
         sizes: list[int] = []
         flawed: set[str] = set()
+        variants: Counter[str] = Counter()
         for batch in reading.batches():
             sizes.append(spool.write(msgspec.msgpack.encode(batch)))
-            flawed |= await _continued_with_foreign_skus(node, batch, terms)
+            flawed |= await _continued_in_conflict(node, reading, batch, terms)
+            for each in batch.products:
+                variants[each.handle] += len(each.variants)
             await asyncio.sleep(0)
-        flawed |= reading.flawed
+        flawed |= reading.flawed | {handle for handle, count in variants.items() if count > VARIANTS_MAX}
         spool.seek(0)
         async with open_tasks() as tasks:
             written: deque[asyncio.Task[None]] = deque()
@@ -108,14 +110,19 @@ async def import_file(
     return Reply(writing.result(), writing.writer.token)
 
 
-async def _continued_with_foreign_skus(node: ServiceHandle, batch: Batch, terms: CallOptions) -> set[str]:
-    """Return the handles of the products that a batch continues with the SKU of another product."""
-    handles = {row.sku: each.handle for each in batch.products if each.adds for row in each.variants}
-    if not handles:
+async def _continued_in_conflict(node: ServiceHandle, reading: Reading, batch: Batch, terms: CallOptions) -> set[str]:
+    """Return the handles of the products that a batch continues with a row which the catalogue will refuse."""
+    # Their earlier rows, with the title, are not stored yet.
+    continued = [
+        msgspec.structs.replace(each, title=each.handle) for each in batch.products if each.adds and each.variants
+    ]
+    if not continued:
         return set()
-    query = GetOwners(list(handles))
-    owners = await ask_as(node.companions[catalogue.NAME], query, dict[str, str], deadline_s=terms.left_s)
-    return {handles[sku] for sku, owner in owners.items() if owner != handles[sku]}
+    command = PutProducts(reading.names, continued)
+    previewed: Updated = await BulkWriter(terms, dry_run=True).send(
+        node.companions[catalogue.NAME], 0, command, Updated, step=0, preview=PreviewProducts(command)
+    )
+    return {each.handle for each in previewed.refused if each.sku}
 
 
 async def import_once(node: ServiceHandle, file: IO[bytes], encoding: str | None = None) -> Imported | None:

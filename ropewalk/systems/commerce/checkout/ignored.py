@@ -1,4 +1,4 @@
-"""The members of a checkout request that the shop doesn't act on. The checkout shows what applies, before any payment.
+"""The members of a checkout request that the shop doesn't act on. The checkout shows what applies instead.
 
 Checked by: tests/systems/commerce/checkout/test_ignored.py
 """

@@ -45,12 +45,12 @@ class FleetRounds:
         self._writes = writes
         self._error_ranges: dict[int, tuple[int, int] | None] = {}
 
-    def add(self, id_: str, trip: Trip, stop: int) -> None:
+    def add(self, id_: str, trip: Trip, stop: int, *, evicts: bool) -> None:
         """Put a shipment on its device's round, in place of an earlier plan."""
         departs_ms = None if trip.departs_ms is msgspec.UNSET else trip.departs_ms
         metres = ceil(min(trip.to.metres, RADIUS_M_MAX))
         drop = Drop(id_, stop, cartesian(trip.to.lat, trip.to.lon), metres, trip.planned_ns, departs_ms)
-        self._replan(trip.device, with_drop(self.round_of(trip.device), drop))
+        self._replan(trip.device, with_drop(self.round_of(trip.device), drop, evicts=evicts))
 
     def renumber(self, id_: str, device: str, stop: int) -> None:
         """Give an open shipment another stop. It stays under way, and is no longer skipped."""

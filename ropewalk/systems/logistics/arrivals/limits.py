@@ -26,7 +26,7 @@ STANDING_MS_PER_M: Final = 1_000
 """A device is standing if its distance to the destination changes more slowly than this, which is below walking."""
 
 FOLLOWED_MAX: Final = 1_000
-"""The most shipments followed per device, with a stop and without one each. Older ones are dropped.
+"""The most open shipments of a device, with a stop and without one each. Further ones are refused.
 
 Each fix updates all that have no stop, which takes a few milliseconds at this limit.
 """

@@ -54,6 +54,7 @@ from ropewalk.systems.logistics.arrivals.messages import (
     GetArrival,
     GetRecords,
     GetRound,
+    IsFull,
     ListOpen,
     Query,
     WithdrawArrival,
@@ -75,17 +76,19 @@ from ropewalk.systems.logistics.distance import metres_between
 from ropewalk.systems.logistics.shipments.messages import DELETED, PLANNED, UNLOADED, Place, Shipment
 from ropewalk.systems.logistics.tracks.messages import DEVICE_DELETED, FIXES, LATE_FIXES, Told
 
-VERSION: Final = 5
+VERSION: Final = 6
 """The version of the rules.
 
 In version 1, suspect fixes and standing time counted, and late fixes did not. Up to version 2, buffered fixes from
 before a shipment's departure counted. Up to version 3, stops were ignored. In version 4, loops counted for the pace.
+Up to version 5, a shipment beyond `FOLLOWED_MAX` evicted its device's oldest.
 """
 
 _SCREENS: Final = 2
 _HAS_DEPARTURES: Final = 3
 _HAS_ROUNDS: Final = 4
 _IGNORES_LOOPS: Final = 5
+_FOLLOWS_ALL: Final = 6
 
 
 class _Named(msgspec.Struct, frozen=True):
@@ -101,8 +104,9 @@ Advance = Callable[[Trip, Past, Sequence[tuple[int, float]]], Trip]
 def apply(state: State, entry: Entry[ReceivedEvent | WithdrawArrival]) -> Applied[Value]:
     """Withdraw an arrival, or apply an event from another stage: a planned or deleted shipment, or new GPS fixes."""
     heard, is_current = entry.command, entry.version >= _SCREENS
+    evicts = entry.version < _FOLLOWS_ALL
     if isinstance(heard, WithdrawArrival):
-        return _withdraw(state, heard.id, entry.time_ns)
+        return _withdraw(state, heard.id, entry.time_ns, evicts=evicts)
     match heard.kind:
         case kind if kind == PLANNED:
             shipment = msgspec.convert(heard.data, Shipment)
@@ -110,7 +114,7 @@ def apply(state: State, entry: Entry[ReceivedEvent | WithdrawArrival]) -> Applie
                 shipment = msgspec.structs.replace(shipment, departs=msgspec.UNSET)
             if entry.version < _HAS_ROUNDS:
                 shipment = msgspec.structs.replace(shipment, stop=msgspec.UNSET)
-            return _plan(state, heard.subject, shipment, heard.time_ns)
+            return _plan(state, heard.subject, shipment, heard.time_ns, evicts=evicts)
         case kind if (kind == DELETED and is_current) or (kind == UNLOADED and entry.version >= _HAS_ROUNDS):
             return _delete(state, heard.subject)
         case kind if kind == DEVICE_DELETED:
@@ -162,6 +166,17 @@ def answer(state: State, query: Query) -> object:
             return [(id_, device, cast(Trip, state[TRIP + id_]).to, arrival) for id_, arrival in progress]
         case GetArrival(id_):
             return _get_arrival(state, past, id_)
+        case IsFull():
+            return _is_full(state, query)
+
+
+def _is_full(state: State, asked: IsFull) -> bool:
+    trip = cast(Trip | None, state.get(TRIP + asked.id))
+    if trip is not None and (trip.device, trip.stop is not msgspec.UNSET) == (asked.device, asked.has_stop):
+        return False
+    if asked.has_stop:
+        return len(FleetRounds(state, {}).round_of(asked.device).drops) >= FOLLOWED_MAX
+    return len(cast(Followed, state.get(FOLLOWED + asked.device, Followed(()))).shipments) >= FOLLOWED_MAX
 
 
 def _get_arrival(state: State, past: Past, id_: str) -> Arrival | None:
@@ -210,7 +225,7 @@ def _has_several_destinations(state: State, device: str) -> bool:
     return first is not None and any((each.lat, each.lon) != (first.lat, first.lon) for each in places)
 
 
-def _plan(state: State, id_: str, shipment: Shipment, planned_ns: int) -> Applied[Value]:
+def _plan(state: State, id_: str, shipment: Shipment, planned_ns: int, *, evicts: bool) -> Applied[Value]:
     """Start following a shipment, or restart if its device, destination or departure has changed."""
     before = cast(Trip | None, state.get(TRIP + id_))
     departs_ms = msgspec.UNSET if shipment.departs is msgspec.UNSET else int(shipment.departs.timestamp() * 1_000)
@@ -228,19 +243,19 @@ def _plan(state: State, id_: str, shipment: Shipment, planned_ns: int) -> Applie
             return Applied(None, {TRIP + id_: msgspec.structs.replace(before, stop=trip.stop, made=())})
     if before is not None:
         _unload(state, writes, id_, before)
-    _load(state, writes, id_, trip)
+    _load(state, writes, id_, trip, evicts=evicts)
     return Applied(None, writes, (Publish(AWAITED, id_),))
 
 
-def _load(state: State, writes: Writes, id_: str, trip: Trip) -> None:
+def _load(state: State, writes: Writes, id_: str, trip: Trip, *, evicts: bool) -> None:
     """Add the writes by which a trip's device follows it."""
     if trip.stop is not msgspec.UNSET:
-        FleetRounds(state, writes).add(id_, trip, trip.stop)
+        FleetRounds(state, writes).add(id_, trip, trip.stop, evicts=evicts)
         return
     key = FOLLOWED + trip.device
     followed = cast(Followed | None, writes.get(key, state.get(key))) or Followed(())
     others = [each for each in followed.shipments if each != id_]
-    writes[key] = Followed((*others, id_)[-FOLLOWED_MAX:])
+    writes[key] = Followed((*others, id_)[-FOLLOWED_MAX if evicts else 0 :])
 
 
 def _unload(state: State, writes: Writes, id_: str, trip: Trip) -> None:
@@ -260,7 +275,7 @@ def _delete(state: State, id_: str) -> Applied[Value]:
     return Applied(None, writes)
 
 
-def _withdraw(state: State, id_: str, now_ns: int) -> Applied[Value]:
+def _withdraw(state: State, id_: str, now_ns: int, *, evicts: bool) -> Applied[Value]:
     """Withdraw a shipment's wrong arrival: restart its trip, and remove it from the statistics."""
     trip = cast(Trip | None, state.get(TRIP + id_))
     if trip is None:
@@ -271,7 +286,7 @@ def _withdraw(state: State, id_: str, now_ns: int) -> Applied[Value]:
         )
     restarted = Trip(trip.device, trip.to, now_ns, departs_ms=trip.departs_ms, stop=trip.stop)
     writes: Writes = {TRIP + id_: restarted}
-    _load(state, writes, id_, restarted)
+    _load(state, writes, id_, restarted, evicts=evicts)
     statistics = PAST if trip.stop is msgspec.UNSET else PAST_ROUNDS
     writes[statistics] = unlearnt(cast(Past, state.get(statistics, Past())), trip.made, trip.arrived_ms)
     return Applied(None, writes, (Publish(WITHDRAWN, id_, arrival_data(id_, trip.device, trip.arrived_ms)),))

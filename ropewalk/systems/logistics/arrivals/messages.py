@@ -53,7 +53,15 @@ class GetRound(msgspec.Struct, frozen=True, tag=True):
     device: str
 
 
-Query = GetArrival | GetRecords | ListOpen | GetRound
+class IsFull(msgspec.Struct, frozen=True, tag=True):
+    """Ask whether a device has too many other open shipments to take the shipment `id`."""
+
+    device: str
+    id: str
+    has_stop: bool
+
+
+Query = GetArrival | GetRecords | ListOpen | GetRound | IsFull
 
 
 class Arrival(msgspec.Struct, frozen=True):

@@ -66,10 +66,10 @@ class Round(msgspec.Struct, frozen=True, tag="r"):
         return [each for each in self.drops if each.first_ms is not None]
 
 
-def with_drop(round_: Round, drop: Drop) -> Round:
-    """Add a drop, or replace the one with its id. A full round loses its oldest."""
+def with_drop(round_: Round, drop: Drop, *, evicts: bool = False) -> Round:
+    """Add a drop, or replace the one with its id. With `evicts`, a full round loses its oldest."""
     others = [each for each in round_.drops if each.id != drop.id]
-    if len(others) >= FOLLOWED_MAX:
+    if evicts and len(others) >= FOLLOWED_MAX:
         others.remove(min(others, key=attrgetter("planned_ns")))
     return replace(round_, drops=tuple(sorted([*others, drop], key=_ORDER)))
 

@@ -16,12 +16,11 @@ from ropewalk.http import IgnoredElement, Problem
 from ropewalk.net import MqttHandler, MqttServer, Publish
 from ropewalk.runtime import ServiceHandle
 from ropewalk.systems.logistics.devices.ignored import report_ignored_of_devices
-from ropewalk.systems.logistics.devices.owntracks import fixes_in_message
+from ropewalk.systems.logistics.devices.owntracks import fixes_in_message, set_aside
 from ropewalk.systems.logistics.devices.owntracks_keys import configured_keys
 from ropewalk.systems.logistics.stages import Runs
-from ropewalk.systems.logistics.tracks.ingest import add_fixes, discard_fixes
-from ropewalk.systems.logistics.tracks.limits import DEVICE_CHARACTERS_MAX, MESSAGE_BYTES_KEPT
-from ropewalk.systems.logistics.tracks.messages import SetAsideMessage
+from ropewalk.systems.logistics.tracks.ingest import add_fixes, discard_fixes, raise_alarms
+from ropewalk.systems.logistics.tracks.messages import RaiseAlarm, SetAsideMessage
 
 LOG = logging.getLogger("ropewalk")
 
@@ -66,23 +65,26 @@ def keep_in(tracks: ServiceHandle) -> MqttHandler:
         nonlocal latest, now_ms
         if messages is not latest:
             latest, now_ms = messages, now_ns() // 1_000_000
-        fixes, unreadable = [], list[SetAsideMessage]()
+        fixes, unreadable, alarms = [], list[SetAsideMessage](), list[RaiseAlarm]()
         ignored: dict[IgnoredElement, str] = {}
         for message in messages:
             try:
                 fixes += fixes_in_message(
-                    message.payload, now_ms=now_ms, topic=message.topic, on_ignored=ignored.__setitem__
+                    message.payload,
+                    now_ms=now_ms,
+                    topic=message.topic,
+                    on_ignored=ignored.__setitem__,
+                    on_alarm=alarms.append,
                 )
             except Problem as error:
-                text = message.payload[:MESSAGE_BYTES_KEPT].decode(errors="replace")
-                device, time_ms = message.topic[:DEVICE_CHARACTERS_MAX], now_ms + len(unreadable)
-                unreadable.append(SetAsideMessage(device, time_ms, str(error)[:MESSAGE_BYTES_KEPT], text))
+                unreadable.append(set_aside(message.payload, message.topic, error, time_ms=now_ms + len(unreadable)))
         report_ignored_of_devices(tracks, ignored)
         if unreadable:
             more = f" So are {len(unreadable) - 1} more." if len(unreadable) > 1 else ""
             last = unreadable[-1]
             LOG.warning("A message of MQTT can't be read and is set aside. %s: %s%s", last.device, last.reason, more)
             await discard_fixes(tracks, unreadable)
+        await raise_alarms(tracks, alarms)
         if fixes:
             await add_fixes(tracks, fixes)
 

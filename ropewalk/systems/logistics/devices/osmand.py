@@ -25,13 +25,8 @@ from ropewalk.systems.logistics.devices.fields import (
     fix_of,
     number_in,
 )
-from ropewalk.systems.logistics.devices.ignored import (
-    ATTRIBUTE_NAMES,
-    NETWORK,
-    OnIgnored,
-    discard_ignored,
-    ignored_attributes,
-)
+from ropewalk.systems.logistics.devices.ignored import DRIVER, NETWORK, OnIgnored, discard_ignored
+from ropewalk.systems.logistics.devices.marks import MARK_NAMES, OnAlarm, discard_alarm, report_alarm, with_doubt
 from ropewalk.systems.logistics.devices.names import KNOT, SPEED_UNITS, fields_named
 from ropewalk.systems.logistics.devices.traccar import fixes_in_forwarded
 from ropewalk.systems.logistics.timestamps import ms_in_any, ms_in_text, without_rollover
@@ -89,6 +84,7 @@ def fixes_in_form(
     encoding: str | None = None,
     on_invalid: OnInvalid = _ignore,
     on_ignored: OnIgnored = discard_ignored,
+    on_alarm: OnAlarm = discard_alarm,
 ) -> list[Fix]:
     """Parse the OsmAnd fix in a form or query, if it has a valid position. Raises Problem (400) if unreadable."""
     given = _given_in(body.strip(), encoding)
@@ -96,9 +92,8 @@ def fixes_in_form(
         given = _with_usual_names(given)
     device = given.get("id") or given.get("deviceid") or ""
     check_device(device)
-    if not ATTRIBUTE_NAMES.isdisjoint(given):
-        for element in ignored_attributes(given):
-            on_ignored(element, device)
+    if given.get("driverUniqueId"):
+        on_ignored(DRIVER, device)
     place = given["location"].split(",") if "location" in given else [given.get("lat"), given.get("lon")]
     is_valid = given.get("valid", "").lower() not in _NOT_VALID
     lat, lon = (number_in(each) for each in place) if len(place) == 2 else (None, None)
@@ -108,12 +103,14 @@ def fixes_in_form(
         if not is_valid or place == [None, None]:
             if "cell" in given or "wifi" in given:
                 on_ignored(NETWORK, device)
+            if "alarm" in given:
+                report_alarm(given, device, _time_ms(given, now_ms), None, now_ms=now_ms, on_alarm=on_alarm)
             return []
         raise bad_request(f"Invalid position {place}. Send lat and lon in degrees.")
-    speed, time = number_in(given.get("speed")), given.get("timestamp")
+    speed = number_in(given.get("speed"))
     fix = fix_of(
         device,
-        without_rollover(ms_in_text(time), now_ms=now_ms) if time else now_ms,
+        _time_ms(given, now_ms),
         lat,
         lon,
         speed=None if speed is None else speed * _speed_unit(given),
@@ -121,10 +118,18 @@ def fixes_in_form(
         altitude=number_in(given.get("altitude")),
         accuracy=number_in(given.get("accuracy") or given.get("acc")),
     )
+    if not MARK_NAMES.isdisjoint(given):
+        report_alarm(given, device, fix.time_ms, fix if is_valid else None, now_ms=now_ms, on_alarm=on_alarm)
+        fix = with_doubt(fix, given) if is_valid else fix
     if is_valid:
         return [fix]
     on_invalid(fix)
     return []
+
+
+def _time_ms(given: dict[str, str], now_ms: int) -> int:
+    time = given.get("timestamp")
+    return without_rollover(ms_in_text(time), now_ms=now_ms) if time else now_ms
 
 
 def _with_usual_names(given: dict[str, str]) -> dict[str, str]:
@@ -169,6 +174,7 @@ def fixes_in_json(
     encoding: str | None = None,
     on_invalid: OnInvalid = _ignore,
     on_ignored: OnIgnored = discard_ignored,
+    on_alarm: OnAlarm = discard_alarm,
 ) -> list[Fix]:
     """Parse the JSON report of a Traccar client or server. Raises Problem (400) if it can't be read.
 
@@ -176,7 +182,9 @@ def fixes_in_json(
     """
     report = decoded(_REPORT, body)
     if report.position and not (report.location or report.locations):
-        return fixes_in_forwarded(body, now_ms=now_ms, on_invalid=on_invalid, on_ignored=on_ignored)
+        return fixes_in_forwarded(
+            body, now_ms=now_ms, on_invalid=on_invalid, on_ignored=on_ignored, on_alarm=on_alarm
+        )
     device = str(report.device_id)
     if not device:
         given = _given_in(query, encoding)
@@ -184,13 +192,6 @@ def fixes_in_json(
     check_device(device)
     single = report.location if isinstance(report.location, list) else [report.location]
     locations = [each for each in (*single, *(report.locations or ())) if each is not None]
-    for each in locations:
-        if each.mock or each.alarm or each.extras:
-            for element in (
-                *ignored_attributes({"mock": each.mock, "alarm": each.alarm}),
-                *ignored_attributes(each.extras),
-            ):
-                on_ignored(element, device)
     placed = [(each.timestamp, each.coords) for each in locations if each.coords is not None]
     if len(placed) < max(1, len(locations)) and len(_LATITUDE.findall(body)) > len(placed):
         raise bad_request(
@@ -199,16 +200,30 @@ def fixes_in_json(
         )
     if sum(time is None for time, _ in placed) > 1:
         raise bad_request("Several locations have no `timestamp`, so they would be one fix. Give each its time.")
-    return [
-        fix_of(
-            device,
-            now_ms if time is None else without_rollover(ms_in_any(time), now_ms=now_ms),
-            coords.latitude,
-            coords.longitude,
-            speed=coords.speed,
-            heading=coords.heading,
-            altitude=coords.altitude,
-            accuracy=coords.accuracy,
-        )
-        for time, coords in placed
-    ]
+    fixes = []
+    for each in locations:
+        time_ms = now_ms if each.timestamp is None else without_rollover(ms_in_any(each.timestamp), now_ms=now_ms)
+        fix = None if each.coords is None else _fix_at(each.coords, device, time_ms)
+        if each.mock or each.alarm or each.extras:
+            marks = dict(each.extras) if isinstance(each.extras, dict) else {}
+            marks |= {name: value for name, value in (("mock", each.mock), ("alarm", each.alarm)) if value}
+            if marks.get("driverUniqueId"):
+                on_ignored(DRIVER, device)
+            report_alarm(marks, device, time_ms, fix, now_ms=now_ms, on_alarm=on_alarm)
+            fix = fix and with_doubt(fix, marks)
+        if fix is not None:
+            fixes.append(fix)
+    return fixes
+
+
+def _fix_at(coords: _Coords, device: str, time_ms: int) -> Fix:
+    return fix_of(
+        device,
+        time_ms,
+        coords.latitude,
+        coords.longitude,
+        speed=coords.speed,
+        heading=coords.heading,
+        altitude=coords.altitude,
+        accuracy=coords.accuracy,
+    )

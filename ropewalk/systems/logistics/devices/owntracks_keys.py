@@ -23,14 +23,19 @@ _KEY_BYTES: Final = 32
 _TOPIC_CHARS_MAX: Final = 512
 
 
-def decrypt(data: str, topic: str) -> bytes:
-    """Decrypt a payload with the key of the topic's longest prefix. Raises Problem (400) if that fails."""
+def key_of(topic: str) -> bytes | None:
+    """Return the key of a topic's longest prefix, or None if its messages are not encrypted."""
     keys = configured_keys()
     # Each step copies the prefix, and a message can name a topic of any length.
-    prefix = topic[: _TOPIC_CHARS_MAX + 1]
+    prefix = topic[: _TOPIC_CHARS_MAX + 1] if keys else ""
     while prefix and prefix not in keys:
         prefix = prefix.rpartition("/")[0]
-    key = keys.get(prefix or "*")
+    return keys.get(prefix or "*")
+
+
+def decrypt(data: str, topic: str) -> bytes:
+    """Decrypt a payload with the topic's key. Raises Problem (400) if that fails."""
+    key = key_of(topic)
     if key is None:
         shown = topic[:_TOPIC_CHARS_MAX] or "*"
         raise bad_request(f"The message is encrypted, and {VARIABLE} has no key for {shown!r}. Add its key.")

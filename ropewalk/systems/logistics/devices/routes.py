@@ -44,11 +44,11 @@ from ropewalk.systems.logistics.devices.fields import OnInvalid
 from ropewalk.systems.logistics.devices.ignored import report_ignored_of_devices
 from ropewalk.systems.logistics.devices.names import fields_named, with_own_names
 from ropewalk.systems.logistics.devices.osmand import fixes_in_form, fixes_in_json
-from ropewalk.systems.logistics.devices.owntracks import fixes_in_message
+from ropewalk.systems.logistics.devices.owntracks import Unencrypted, fixes_in_message, set_aside
 from ropewalk.systems.logistics.timestamps import all_ms_in
-from ropewalk.systems.logistics.tracks.ingest import add_fixes, discard_fixes
+from ropewalk.systems.logistics.tracks.ingest import add_fixes, discard_fixes, raise_alarms
 from ropewalk.systems.logistics.tracks.limits import DEVICE_CHARACTERS_MAX, UPLOAD_BYTES_MAX
-from ropewalk.systems.logistics.tracks.messages import REPORTED, Added, Fix, Table
+from ropewalk.systems.logistics.tracks.messages import REPORTED, Added, Fix, RaiseAlarm, Table
 from ropewalk.text import UnreadableText, decode
 
 _NDJSON: Final = "application/x-ndjson"
@@ -187,10 +187,18 @@ async def _report(
 ) -> Response:
     """Add the GPS fixes of a report, or list its fix as rejected if the device has marked it as not valid."""
     invalid: list[Fix] = []
+    alarms: list[RaiseAlarm] = []
     ignored: dict[IgnoredElement, str] = {}
     fixes = parse(
-        content, now_ms=_now_ms(), encoding=encoding, on_invalid=invalid.append, on_ignored=ignored.__setitem__
+        content,
+        now_ms=_now_ms(),
+        encoding=encoding,
+        on_invalid=invalid.append,
+        on_ignored=ignored.__setitem__,
+        on_alarm=alarms.append,
     )
+    if alarms:
+        await _raise(tracks, http, alarms)
     if invalid:
         _check_devices(verified_caller(http), (each.device for each in (*invalid, *fixes)))
         added = await discard_fixes(tracks, invalid, deadline_s=deadline_s_of(http), priority=priority_of(http))
@@ -211,7 +219,18 @@ async def _owntracks_message(tracks: ServiceHandle, http: Request, body: bytes) 
         # As OwnTracks' Recorder takes them.
         user, phone = user or http.query_params.get("u", ""), phone or http.query_params.get("d", "")
     ignored: dict[IgnoredElement, str] = {}
-    fixes = fixes_in_message(body, now_ms=_now_ms(), user=user, phone=phone, on_ignored=ignored.__setitem__)
+    alarms: list[RaiseAlarm] = []
+    try:
+        fixes = fixes_in_message(
+            body, now_ms=_now_ms(), user=user, phone=phone, on_ignored=ignored.__setitem__, on_alarm=alarms.append
+        )
+    except Unencrypted as error:
+        # After a refusal, the app would retry this message for ever, and send no other.
+        _check_devices(verified_caller(http), [error.device])
+        fixes, unusable = [], set_aside(body, error.device, error, time_ms=_now_ms())
+        await discard_fixes(tracks, [unusable], deadline_s=deadline_s_of(http), priority=priority_of(http))
+    if alarms:
+        await _raise(tracks, http, alarms)
     await _add(tracks, http, fixes)
     # What the app is to do: nothing.
     response = json_response([])
@@ -247,6 +266,11 @@ async def _add(tracks: ServiceHandle, http: Request, fixes: Sequence[Fix]) -> Ad
         _check_devices(caller, (each.device for each in fixes))
         count_batch(http, len(fixes))
     return await add_fixes(tracks, fixes, deadline_s=deadline_s_of(http), priority=priority_of(http))
+
+
+async def _raise(tracks: ServiceHandle, http: Request, alarms: Sequence[RaiseAlarm]) -> None:
+    _check_devices(verified_caller(http), (each.device for each in alarms))
+    await raise_alarms(tracks, alarms, deadline_s=deadline_s_of(http), priority=priority_of(http))
 
 
 def _check_devices(caller: Caller | None, devices: Iterable[str]) -> None:

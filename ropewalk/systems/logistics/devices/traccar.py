@@ -13,7 +13,8 @@ from typing import Any, Final
 import msgspec
 
 from ropewalk.systems.logistics.devices.fields import OnInvalid, decoded, fix_of
-from ropewalk.systems.logistics.devices.ignored import OnIgnored, discard_ignored, ignored_attributes
+from ropewalk.systems.logistics.devices.ignored import DRIVER, OnIgnored, discard_ignored
+from ropewalk.systems.logistics.devices.marks import OnAlarm, discard_alarm, report_alarm, with_doubt
 from ropewalk.systems.logistics.devices.names import KNOT
 from ropewalk.systems.logistics.timestamps import ms_in_text, without_rollover
 from ropewalk.systems.logistics.tracks.messages import Fix
@@ -23,7 +24,9 @@ class _Position(msgspec.Struct, rename="camel"):
     fix_time: str | int
     latitude: float
     longitude: float
+    device_time: str | int | None = None
     valid: bool = True
+    outdated: bool = False
     speed: float | None = None
     course: float | None = None
     altitude: float | None = None
@@ -44,7 +47,12 @@ _FORWARDED: Final = msgspec.json.Decoder(_Forwarded)
 
 
 def fixes_in_forwarded(
-    body: bytes, *, now_ms: int, on_invalid: OnInvalid, on_ignored: OnIgnored = discard_ignored
+    body: bytes,
+    *,
+    now_ms: int,
+    on_invalid: OnInvalid,
+    on_ignored: OnIgnored = discard_ignored,
+    on_alarm: OnAlarm = discard_alarm,
 ) -> list[Fix]:
     """Parse a forwarded position. The device is its `uniqueId`. Raises Problem (400) if it can't be read."""
     forwarded = decoded(_FORWARDED, body)
@@ -59,9 +67,14 @@ def fixes_in_forwarded(
         altitude=position.altitude,
         accuracy=position.accuracy or None,
     )
-    for element in ignored_attributes(position.attributes):
-        on_ignored(element, fix.device)
+    marks = {**(position.attributes if isinstance(position.attributes, dict) else {}), "outdated": position.outdated}
+    if marks.get("driverUniqueId"):
+        on_ignored(DRIVER, fix.device)
+    if marks.get("alarm"):
+        # Without a signal, all alarms have the time of the last fix.
+        time_ms = without_rollover(ms_in_text(str(position.device_time or position.fix_time)), now_ms=now_ms)
+        report_alarm(marks, fix.device, time_ms, fix if position.valid else None, now_ms=now_ms, on_alarm=on_alarm)
     if position.valid:
-        return [fix]
+        return [with_doubt(fix, marks)]
     on_invalid(fix)
     return []

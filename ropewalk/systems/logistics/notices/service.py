@@ -20,16 +20,17 @@ from ropewalk.systems.logistics.places.service import NAME as PLACES
 from ropewalk.systems.logistics.shipments.messages import STATUS
 from ropewalk.systems.logistics.shipments.service import NAME as SHIPMENTS
 from ropewalk.systems.logistics.stages import Stage, with_fixed_partitions
+from ropewalk.systems.logistics.tracks.messages import ALARM
 
 NAME: Final = "notices"
 
-_PUBLIC_FROM: Final = {ENTERED: 1, LEFT: 1, STATUS: 1, ARRIVAL: 1, WITHDRAWN: 2, ETA: 3}
+_PUBLIC_FROM: Final = {ENTERED: 1, LEFT: 1, STATUS: 1, ARRIVAL: 1, WITHDRAWN: 2, ETA: 3, ALARM: 4}
 """The version of the rules from which each kind of event is passed on."""
 
 TOLD: Final = frozenset(_PUBLIC_FROM)
 """The kinds of public events. A webhook gets `ETA` only if it names that kind."""
 
-_VERSION: Final = 3
+_VERSION: Final = 4
 
 
 def _apply(_: Mapping[str, None], entry: Entry[ReceivedEvent]) -> Applied[None]:

@@ -43,13 +43,16 @@ from ropewalk.systems.logistics.places.visits import (
     removed,
 )
 from ropewalk.systems.logistics.timestamps import time_of
-from ropewalk.systems.logistics.tracks.messages import DEVICE_DELETED, FIXES, LATE_FIXES, Told
+from ropewalk.systems.logistics.tracks.messages import ALARM, DEVICE_DELETED, FIXES, LATE_FIXES, Told
 
 ENTERED: Final = "geofence.entered"
 LEFT: Final = "geofence.left"
 
-VERSION: Final = 3
+VERSION: Final = 4
 """The version of the rules. Version 3 lets visits expire."""
+
+_PASSES_ALARMS: Final = 4
+"""From this version, alarms are republished for `notices`, which would otherwise have to read every fix."""
 
 _HAS_BORDERS: Final = 2
 """Before this version, borders had no width, and every fix counted unless it was late."""
@@ -182,6 +185,8 @@ def _apply(state: State, entry: Entry[Command | Message]) -> Applied[Value]:
             return Applied(
                 None, _delete_device(state, device).writes, [Send(key, ForgetVisits(device)) for key in others]
             )
+        case ReceivedEvent(kind=kind, subject=device, data=data) if kind == ALARM and entry.version >= _PASSES_ALARMS:
+            return Applied(None, effects=[Publish(ALARM, device, data)])
         case ForgetVisits(device):
             return _delete_device(state, device)
         case _:

@@ -9,9 +9,8 @@ from typing import Final
 
 from ropewalk.http import IgnoredElement
 from ropewalk.systems.logistics.shipments.epcis.documents import EVENTS, Json
-from ropewalk.systems.logistics.shipments.epcis.vocabulary import DISPOSITIONS, PARTIES, STEPS
+from ropewalk.systems.logistics.shipments.epcis.vocabulary import STEPS
 from ropewalk.systems.logistics.shipments.machine import GIVEN_BY
-from ropewalk.systems.logistics.shipments.messages import Status
 
 _epcis: Final = partial(IgnoredElement, "EPCIS")
 
@@ -19,22 +18,10 @@ _MASTER_DATA: Final = _epcis("vocabularyList", "Master data is not stored.")
 _PARTIES: Final = _epcis("sender or receiver", "They are not stored, and every reader sees the events.")
 _CUSTOM_TYPE: Final = _epcis("A custom event type", "The event is stored, but changes no status.")
 _QUANTITIES: Final = _epcis("quantityList", "It is stored, but only items with an EPC have a status.")
-_CONDITION: Final = _epcis("disposition", "It is stored, but the status doesn't show damage, loss, recall or return.")
 _END_OF_LIFE: Final = _epcis("The end of an item", "The event is stored, but the item keeps a status.")
 _TRANSACTION_END: Final = _epcis("DELETE of a transaction", "The event's bizStep still sets the items' status.")
 _ASSOCIATION: Final = _epcis("AssociationEvent", "It is stored, but its children don't follow their parent.")
-_DESTINATION: Final = _epcis("destinationList", "Goods count as delivered, although they were received elsewhere.")
 
-_EXCEPTIONAL: Final = frozenset(
-    {
-        "damaged", "destroyed", "disposed", "expired", "inactive", "mismatch_class", "mismatch_instance",
-        "mismatch_quantity", "needs_replacement", "no_pedigree_match", "non_conformant", "non_sellable_other",
-        "recalled", "returned", "stolen", "unavailable", "unknown",
-    }
-)  # fmt: skip
-"""The dispositions of the CBV that say that something is wrong with the goods."""
-
-_LAST_STEPS: Final = ("decommissioning", "destroying")
 _QUANTITY_LISTS: Final = ("quantityList", "childQuantityList", "outputQuantityList")
 
 
@@ -63,24 +50,9 @@ def _in_event(event: Json) -> Iterator[IgnoredElement]:
     deletes = event["type"] if event.get("action") == "DELETE" else None
     if status and any(event.get(name) for name in _QUANTITY_LISTS):
         yield _QUANTITIES
-    dispositions = {DISPOSITIONS.word_of(event.get("disposition", ""))}
-    if status is Status.DELIVERED:
-        dispositions.discard("returned")
-    dispositions.update(map(DISPOSITIONS.word_of, event.get("persistentDisposition", {}).get("set", ())))
-    if dispositions & _EXCEPTIONAL:
-        yield _CONDITION
-    if step in _LAST_STEPS or deletes == "ObjectEvent" or event.get("inputEPCList"):
+    if step != "destroying" and (step == "decommissioning" or deletes == "ObjectEvent" or event.get("inputEPCList")):
         yield _END_OF_LIFE
     if status and deletes == "TransactionEvent":
         yield _TRANSACTION_END
     if event["type"] == "AssociationEvent":
         yield _ASSOCIATION
-    if status is Status.DELIVERED and _is_short_of_destination(event):
-        yield _DESTINATION
-
-
-def _is_short_of_destination(event: Json) -> bool:
-    destinations = event.get("destinationList", ())
-    locations = {each["destination"] for each in destinations if PARTIES.word_of(each["type"]) == "location"}
-    places = {event[name]["id"] for name in ("bizLocation", "readPoint") if name in event}
-    return bool(locations and places) and locations.isdisjoint(places)

@@ -7,7 +7,7 @@ An item's status comes from the newest event about it or its container, by event
 depend on the order in which events arrive, or on duplicates.
 
 Version 2 follows aggregations and `void_shipping`. Version 3 merges an item's `notations`, and knows returns.
-Version 4 stores a shipment's stop, and publishes when it leaves a device.
+Version 4 stores a shipment's stop, and publishes when it leaves a device. Version 5 knows `exceptions`.
 
 Pure:       no I/O, clock or randomness.
 Promise:    the events of a document are captured together or not at all; a withdrawn event stays withdrawn.
@@ -30,6 +30,7 @@ from ropewalk.systems.logistics.shipments import messages
 from ropewalk.systems.logistics.shipments.epcis.documents import EVENTS
 from ropewalk.systems.logistics.shipments.epcis.timestamps import text_of, time_us
 from ropewalk.systems.logistics.shipments.epcis.vocabulary import DISPOSITIONS, STEPS
+from ropewalk.systems.logistics.shipments.exceptions import RECEIVED_ELSEWHERE, circumstances_of
 from ropewalk.systems.logistics.shipments.limits import (
     CONTENTS_MAX,
     EPC_EVENTS_MAX,
@@ -37,8 +38,10 @@ from ropewalk.systems.logistics.shipments.limits import (
     NOTATIONS_MAX,
     UPKEEP_ROWS,
 )
-from ropewalk.systems.logistics.shipments.notations import indexed, notations_of
+from ropewalk.systems.logistics.shipments.notations import Get, indexed, notations_of
 from ropewalk.systems.logistics.shipments.state import (
+    ELSEWHERE,
+    EXCEPTION,
     LAST,
     RANKS,
     RETURNED,
@@ -67,10 +70,11 @@ from ropewalk.systems.logistics.shipments.state import (
 )
 from ropewalk.systems.logistics.shipments.timelines import Timelines
 
-VERSION: Final = 4
+VERSION: Final = 5
 
 _MERGES_NOTATIONS: Final = 3
 _HAS_ROUNDS: Final = 4
+_HAS_EXCEPTIONS: Final = 5
 _S: Final = 10**9
 _DAY_NS: Final = 86_400 * _S
 
@@ -147,12 +151,19 @@ def _expire(state: Values, ids: Iterable[str], now_ns: int, days: int, version: 
     return Applied(None, writes, events)
 
 
-def standing_of(epc: str, item: Item) -> messages.Standing:
+def standing_of(epc: str, item: Item, get: Get) -> messages.Standing:
     """Return the status of an item, as `Timelines.effective` returns it."""
     if not item.steps:
         return messages.Standing(epc, None, None, None)
     newest = item.steps[-1]
-    return messages.Standing(epc, newest.status, text_of(newest.time_us), newest.event)
+    return messages.Standing(epc, newest.status, text_of(newest.time_us), newest.event, _disposition(newest, get))
+
+
+def _disposition(step: Step, get: Get) -> str | msgspec.UnsetType:
+    if step.rank != EXCEPTION:
+        return RECEIVED_ELSEWHERE if step.rank == ELSEWHERE else msgspec.UNSET
+    event = cast(Event, get(key_of_event(cast(Known, get(key_of_id(step.event))).event)))
+    return circumstances_of(event.json).condition
 
 
 class Said(msgspec.Struct, frozen=True, rename="camel"):
@@ -258,7 +269,7 @@ class _Capturing:
         self.writes[key_of_id(written.id)] = msgspec.structs.replace(known, **{field: number})
         counts = not is_declaration and not known.declaration
         withdrawn = written.id if is_declaration else None
-        rank = self._rank_of(said) if counts else None
+        rank = self._rank_with_exceptions(said, written.event) if counts else None
         step = None if rank is None else Step(us, rank, written.id)
         error = self._tell_items(said, number, step, withdrawn=withdrawn)
         if is_declaration and self._version >= _MERGES_NOTATIONS and (original := self._said(written.id)):
@@ -283,8 +294,9 @@ class _Capturing:
         pending, seen = deque(self._named), set(self._named)
         while pending:
             epc = pending.popleft()
-            standing = standing_of(epc, after.effective(epc))
-            if standing.status != standing_of(epc, before.effective(epc)).status:
+            standing = standing_of(epc, after.effective(epc), self._get)
+            earlier = standing_of(epc, before.effective(epc), self._stored)
+            if (standing.status, standing.disposition) != (earlier.status, earlier.disposition):
                 # Each partner waits for the notation that it has used.
                 for each in after.notations(epc):
                     if each not in announced and self._get(key_of_item(each)):
@@ -339,6 +351,15 @@ class _Capturing:
         known = self._get(key_of_id(id_))
         event = self._get(key_of_event(known.event)) if isinstance(known, Known) else None
         return said_by(event.json) if isinstance(event, Event) else None
+
+    def _rank_with_exceptions(self, said: Said, event: bytes) -> int | None:
+        rank = self._rank_of(said)
+        if self._version < _HAS_EXCEPTIONS or said.type not in EVENTS or rank == VOID:
+            return rank
+        circumstances = circumstances_of(event)
+        if circumstances.condition:
+            return EXCEPTION
+        return ELSEWHERE if rank == _DELIVERED and circumstances.is_elsewhere else rank
 
     def _rank_of(self, said: Said) -> int | None:
         step, is_return = said.step, DISPOSITIONS.word_of(said.disposition or "") == "returned"

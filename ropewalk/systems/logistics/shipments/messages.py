@@ -28,25 +28,27 @@ It reaches the partition of `arrivals` that has followed the shipment so far.
 
 
 class Status(StrEnum):
-    """An item's delivery status. The members are in order of progress."""
+    """An item's delivery status. An `exception` needs attention. The others are in order of progress."""
 
     CREATED = "created"
     PACKED = "packed"
     IN_TRANSIT = "in_transit"
     DELIVERED = "delivered"
     RETURNED = "returned"
+    EXCEPTION = "exception"
 
 
 class Standing(msgspec.Struct, frozen=True):
     """The status of an EPC, the time of the event that gave it, and the id of that event.
 
-    All are None if the only such event was withdrawn or voided.
+    All are None if the only such event was withdrawn or voided. An exception has its `disposition`.
     """
 
     epc: str
     status: Status | None
     since: str | None
     event: str | None
+    disposition: str | msgspec.UnsetType = msgspec.UNSET
 
 
 class Place(msgspec.Struct, frozen=True):

@@ -55,7 +55,7 @@ def answer(state: Values, query: Query) -> object:
             return _shipments(state, query)
         case GetStatus(epc):
             item = Timelines(state.get).effective(epc)
-            return standing_of(epc, item) if item.steps else None
+            return standing_of(epc, item, state.get) if item.steps else None
         case IsUpgraded():
             return not last_of(state).event or state.get(UPGRADE) == Upgrade(None)
         case FindEvents():

@@ -6,13 +6,19 @@
 Checked by: tests/systems/logistics/shipments/test_shipments.py
 """
 
+from contextlib import suppress
 from datetime import datetime
+from http import HTTPStatus
 from typing import Annotated, Any, Final
 
 import msgspec
 
-from ropewalk.http import CallOptions, Endpoint, Router, bad_request, operation_of, operations_of
-from ropewalk.runtime import Reply, ServiceHandle
+from ropewalk import Stale
+from ropewalk.errors import RopewalkError
+from ropewalk.http import CallOptions, Endpoint, Problem, Router, bad_request, operation_of, operations_of
+from ropewalk.runtime import Node, Reply, ServiceHandle
+from ropewalk.systems.logistics.arrivals.limits import FOLLOWED_MAX
+from ropewalk.systems.logistics.arrivals.messages import IsFull
 from ropewalk.systems.logistics.shipments.limits import SHIPMENT_EPCS_MAX, STOP_MAX, TEXT_CHARS_MAX
 from ropewalk.systems.logistics.shipments.messages import (
     DeleteShipment,
@@ -34,6 +40,9 @@ _ROUTER: Final = Router(
     read_needs="read",
     write_needs="write",
 )
+
+_ROOM_S: Final = 0.25
+"""How long a new shipment waits to learn whether its device has room."""
 
 _Text = Annotated[str, msgspec.Meta(min_length=1, max_length=TEXT_CHARS_MAX)]
 
@@ -70,11 +79,15 @@ class ShipmentId(msgspec.Struct, frozen=True):
 
 
 class ItemStatus(msgspec.Struct, frozen=True):
-    """The status of an item, the time of the event that gave it, and the id of that event."""
+    """The status of an item, the time of the event that gave it, and the id of that event.
+
+    An exception has its `disposition`, such as `stolen`, or `received_elsewhere`.
+    """
 
     status: Status
     since: str
     event: str
+    disposition: str | msgspec.UnsetType = msgspec.UNSET
 
 
 async def _put(shipments: ServiceHandle, asked: ShipmentAsked, terms: CallOptions) -> Reply:
@@ -85,7 +98,19 @@ async def _put(shipments: ServiceHandle, asked: ShipmentAsked, terms: CallOption
     to = Place(given.to.lat, given.to.lon, given.to.metres)
     stop = msgspec.UNSET if given.stop is None else given.stop
     shipment = Shipment(given.epcs, given.device, to, given.departs or msgspec.UNSET, stop)
+    if await _is_full(shipments, IsFull(given.device, asked.id, given.stop is not None)):
+        detail = f"{given.device!r} has {FOLLOWED_MAX:,} open shipments. Delete those that it no longer carries."
+        raise Problem(HTTPStatus.CONFLICT, "too_many_shipments", detail)
     return Reply(shipment, (await _ROUTER.submit(shipments, PutShipment(asked.id, shipment), terms)).token)
+
+
+async def _is_full(shipments: ServiceHandle, query: IsFull) -> bool:
+    """Ask the arrivals stage. If that can't answer, the shipment is accepted, and followed beyond the limit."""
+    system = shipments.parent if isinstance(shipments, Node) else None
+    if system is not None and "arrivals" in system.companions:
+        with suppress(RopewalkError):
+            return bool((await system.companions["arrivals"].ask(query, level=Stale(1.0), deadline_s=_ROOM_S)).value)
+    return False
 
 
 async def _delete(shipments: ServiceHandle, asked: DeleteShipment, terms: CallOptions) -> Reply:
@@ -115,7 +140,7 @@ GET_STATUS: Final = _ROUTER.query(
     GetStatus,
     answer=ItemStatus,
     found=Standing,
-    to_response=lambda found: ItemStatus(found.status, found.since, found.event),
+    to_response=lambda found: ItemStatus(found.status, found.since, found.event, found.disposition),
     missing="No event has given {epc!r} a status.",
 )
 

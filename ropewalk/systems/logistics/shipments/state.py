@@ -54,7 +54,7 @@ class Known(msgspec.Struct, frozen=True, tag=True):
 class Step(msgspec.Struct, frozen=True, array_like=True, order=True):
     """An event that gives an item a status. The greatest step wins: the newest, or in a tie the most advanced.
 
-    `rank` is an index into `RANKS`, `VOID` or `RETURNED`.
+    `rank` is an index into `RANKS`, or `VOID`, `RETURNED`, `ELSEWHERE` or `EXCEPTION`.
     """
 
     time_us: int
@@ -64,6 +64,8 @@ class Step(msgspec.Struct, frozen=True, array_like=True, order=True):
     @property
     def status(self) -> Status:
         """Return the status that the event gives."""
+        if self.rank in (ELSEWHERE, EXCEPTION):
+            return Status.EXCEPTION
         return Status.RETURNED if self.rank == RETURNED else RANKS[self.rank]
 
 
@@ -132,6 +134,12 @@ VOID: Final = len(RANKS)
 """The rank of a `void_shipping`, which gives no status. It sorts after the simultaneous steps that it cancels."""
 
 RETURNED: Final = VOID + 1
+
+ELSEWHERE: Final = RETURNED + 1
+"""The rank of a receipt at another place than the event's destination."""
+
+EXCEPTION: Final = ELSEWHERE + 1
+"""The rank of an event which says that something is wrong with the goods."""
 
 
 def last_of(state: Values) -> Last:

@@ -6,6 +6,8 @@
 A `void_shipping` cancels the `in_transit` steps directly before it. If it names an item whose container did leave,
 the item stayed behind: it loses the delivery that it inherited, and no longer follows that container.
 
+An item's own exception, such as a theft, lasts until its own next step, whatever happens to its container.
+
 Timelines are computed from the stored steps and links, so they don't depend on the order in which events arrive.
 
 Pure:       no I/O, clock or randomness.
@@ -21,6 +23,8 @@ from ropewalk.systems.logistics.shipments.limits import NESTING_MAX
 from ropewalk.systems.logistics.shipments.messages import Status
 from ropewalk.systems.logistics.shipments.notations import Get, merged_item, merged_nesting, notations_of
 from ropewalk.systems.logistics.shipments.state import (
+    ELSEWHERE,
+    EXCEPTION,
     RANKS,
     RETURNED,
     VOID,
@@ -35,7 +39,7 @@ Timeline = Sequence[tuple[Step, bool]]
 
 _CREATED: Final = RANKS.index(Status.CREATED)
 _IN_TRANSIT: Final = RANKS.index(Status.IN_TRANSIT)
-_RECEIVED: Final = (RANKS.index(Status.DELIVERED), RETURNED)
+_RECEIVED: Final = (RANKS.index(Status.DELIVERED), RETURNED, ELSEWHERE)
 
 _FOREVER_US: Final = 2**63
 
@@ -60,6 +64,8 @@ class Timelines:
     def effective(self, epc: str) -> Item:
         """Return an item's history reduced to the one event that decides its status, or to none."""
         item = self._item(epc)
+        if item.steps and item.steps[-1].rank == EXCEPTION:
+            return Item(item.events, item.steps[-1:])
         if not self.nesting(epc).parents and (not item.steps or item.steps[-1].rank != VOID):
             return Item(item.events, item.steps[-1:])
         for step, is_cancelled in reversed(self.timeline(epc)):

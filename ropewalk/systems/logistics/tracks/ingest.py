@@ -26,7 +26,9 @@ from ropewalk.systems.logistics.tracks.messages import (
     Added,
     AddFixes,
     DiscardFix,
+    DoubtedFix,
     Fix,
+    RaiseAlarm,
     SetAsideMessage,
     Table,
 )
@@ -36,7 +38,7 @@ _UNKNOWN: Final = float("nan")
 _NAMES_BYTES_MAX: Final = COMMAND_BYTES_MAX - FIXES_MAX * FIX_BYTES - 65_536
 """The bytes left for device names in a command that is full of fixes, with room for their length prefixes."""
 
-_DISCARDED_AT_ONCE: Final = 100
+_SUBMITTED_AT_ONCE: Final = 100
 
 _TOGETHER: Final[WeakKeyDictionary[PartitionHandle, Together]] = WeakKeyDictionary()
 
@@ -61,6 +63,7 @@ async def add_fixes(
             replies += answers.replies
         return [decode_value(reply or b"", Added) for reply in replies]
 
+    doubt = ""
     if not isinstance(fixes, Table):
         if len(fixes) == 1:
             partition, [command] = tracks.partition_of(fixes[0].device), commands_of(fixes)
@@ -71,14 +74,18 @@ async def add_fixes(
             home = tracks.partitions[partition]
             added: Added = decode_value(await _TOGETHER.setdefault(home, Together()).submit(home, command), Added)
             return added
-        fixes = _table_of(fixes)
+        doubts = list(dict.fromkeys(map(_doubt_of, fixes)))
+        if len(doubts) > 1:
+            groups = [[fix for fix in fixes if _doubt_of(fix) == each] for each in sorted(doubts)]
+            return _sum([await add_fixes(tracks, each, deadline_s=deadline_s, priority=priority) for each in groups])
+        doubt, fixes = "".join(doubts), _table_of(fixes)
     devices, rows = fixes
     order = np.argsort(rows["time_ms"], kind="stable")
     if len(tracks.partitions) == 1:
-        return _sum(await add(0, _commands_of(devices, rows, order)))
+        return _sum(await add(0, _commands_of(devices, rows, order, doubt)))
     homes = np.array([tracks.partition_of(each) for each in devices], int)[order]
     done = await ask_each(
-        tracks.partitions, lambda number: add(number, _commands_of(devices, rows, order[homes == number]))
+        tracks.partitions, lambda number: add(number, _commands_of(devices, rows, order[homes == number], doubt))
     )
     return _sum([each for some in done for each in some])
 
@@ -91,26 +98,48 @@ async def discard_fixes(
     priority: Priority = DEFAULT_PRIORITY,
 ) -> Added:
     """Record unreadable messages, and GPS fixes that their devices have marked as invalid, as rejected."""
-    requests: dict[int, list[Request]] = {}
-    for fix in fixes:
-        requests.setdefault(tracks.partition_of(fix.device), []).append(
-            Request(NO_ID, encode_message(DiscardFix(fix) if isinstance(fix, Fix) else fix))
-        )
-    for partition, own in requests.items():
-        for start in range(0, len(own), _DISCARDED_AT_ONCE):
-            some = own[start : start + _DISCARDED_AT_ONCE]
-            await tracks.submit(some, partition=partition, deadline_s=deadline_s, priority=priority)
+    commands = [(each.device, DiscardFix(each) if isinstance(each, Fix) else each) for each in fixes]
+    await _submit(tracks, commands, deadline_s, priority)
     return Added(set_aside=len(fixes))
 
 
+async def raise_alarms(
+    tracks: ServiceHandle,
+    alarms: Sequence[RaiseAlarm],
+    *,
+    deadline_s: float = DEADLINE_DEFAULT_S,
+    priority: Priority = DEFAULT_PRIORITY,
+) -> None:
+    """Publish devices' alarms. Resending them is safe."""
+    await _submit(tracks, [(each.device, each) for each in alarms], deadline_s, priority)
+
+
+async def _submit(
+    tracks: ServiceHandle, commands: Iterable[tuple[str, msgspec.Struct]], deadline_s: float, priority: Priority
+) -> None:
+    """Submit small commands, each to the partition of the device that it comes with."""
+    requests: dict[int, list[Request]] = {}
+    for device, command in commands:
+        requests.setdefault(tracks.partition_of(device), []).append(Request(NO_ID, encode_message(command)))
+    for partition, own in requests.items():
+        for start in range(0, len(own), _SUBMITTED_AT_ONCE):
+            some = own[start : start + _SUBMITTED_AT_ONCE]
+            await tracks.submit(some, partition=partition, deadline_s=deadline_s, priority=priority)
+
+
 def commands_of(fixes: Sequence[Fix]) -> Iterator[bytes]:
-    """Yield the commands that add GPS fixes."""
+    """Yield the commands that add one GPS fix, or several without a doubt."""
     if len(fixes) == 1:
         device, *numbers = msgspec.structs.astuple(fixes[0])
+        doubt = numbers.pop() if isinstance(fixes[0], DoubtedFix) else ""
         row = _ONE.pack(0, *[_UNKNOWN if each is None else each for each in numbers])
-        yield encode_message(AddFixes((device,), row))
+        yield encode_message(AddFixes((device,), row, doubt))
     else:
         yield from _commands_of(*_table_of(fixes), np.arange(len(fixes)))
+
+
+def _doubt_of(fix: Fix) -> str:
+    return fix.doubt if isinstance(fix, DoubtedFix) else ""
 
 
 def _table_of(fixes: Sequence[Fix]) -> Table:
@@ -121,7 +150,9 @@ def _table_of(fixes: Sequence[Fix]) -> Table:
     return Table([fix.device for fix in fixes], rows)
 
 
-def _commands_of(devices: Sequence[str], rows: NDArray[np.void], order: NDArray[np.intp]) -> Iterator[bytes]:
+def _commands_of(
+    devices: Sequence[str], rows: NDArray[np.void], order: NDArray[np.intp], doubt: str = ""
+) -> Iterator[bytes]:
     """Yield the commands that add the table rows at the indexes in `order`."""
     start = 0
     while start < order.size:
@@ -132,7 +163,7 @@ def _commands_of(devices: Sequence[str], rows: NDArray[np.void], order: NDArray[
         places = {name: place for place, name in enumerate(dict.fromkeys(named))}
         chosen = rows[some[: len(named)]]
         chosen["device"] = [places[name] for name in named]
-        yield encode_message(AddFixes(tuple(places), chosen.tobytes()))
+        yield encode_message(AddFixes(tuple(places), chosen.tobytes(), doubt))
         start += len(named)
 
 

@@ -32,6 +32,7 @@ from ropewalk.core import (
     checksum,
     encode_message,
     encode_value,
+    utc,
 )
 from ropewalk.errors import NotAccepted, Rejected, invariant
 from ropewalk.storage import Entries, SegmentStore
@@ -63,6 +64,9 @@ _SCREENED: Final = 2
 _SWEPT: Final = 3
 """The first version that lets fixes expire, and erases those of deleted devices: see `tracks.sweeper`."""
 
+_HEEDS_DEVICES: Final = 5
+"""The first version that heeds a device's own doubt about a fix, and publishes alarms."""
+
 _PLACED: Final = struct.Struct("<Qqdd")
 """The beginning of a row of REPORTED: device, time, latitude and longitude."""
 
@@ -78,7 +82,7 @@ class TracksMachine(ReportingMachine):
     """The state machine of one partition of tracks."""
 
     name = "tracks"
-    version = 4
+    version = 5
 
     def __init__(
         self,
@@ -99,6 +103,7 @@ class TracksMachine(ReportingMachine):
         self._screen = Screen()
         self._aside: Listed = {}
         self._suspect: Listed = {}
+        self._alarms: dict[tuple[str, int, str], None] = {}
         self._sums: dict[str, bytes] = {}
 
     def vet(self, command: bytes) -> None:
@@ -107,6 +112,8 @@ class TracksMachine(ReportingMachine):
             added = _COMMAND.decode(command)
         except msgspec.DecodeError as error:
             raise Rejected(f"tracks can't read the command: {error}") from error
+        if isinstance(added, messages.RaiseAlarm) and not FIRST_MS < added.time_ms <= LAST_MS:
+            raise Rejected("The time of an alarm is out of range.")
         if not isinstance(added, messages.AddFixes):
             return
         count, rest = divmod(len(added.rows), FIX_BYTES)
@@ -133,6 +140,7 @@ class TracksMachine(ReportingMachine):
             horizon_ms = self._sweeper.horizon_ms
             self._aside = {key: each for key, each in self._aside.items() if each.received_ms >= horizon_ms}
             self._suspect = {key: each for key, each in self._suspect.items() if each.time_ms >= horizon_ms}
+            self._alarms = {key: None for key in self._alarms if key[1] >= horizon_ms}
         replies = [b""] * len(batch.messages)
         events: list[Event] = []
         for kind, run in groupby([_COMMAND.decode(request.command) for request in batch.requests], type):
@@ -141,6 +149,8 @@ class TracksMachine(ReportingMachine):
                 replies += self._add(commands, batch, events)
             elif kind is messages.DeleteDevice:
                 replies += [encode_value(self._delete(each.device, events)) for each in commands]
+            elif kind is messages.RaiseAlarm:
+                replies += [encode_value(self._raise(each, events)) for each in commands]
             else:
                 replies += [self._discard(each, batch.time_ns // 1_000_000) for each in commands]
         due_ms = self._sweeper.due_ms(keep_ms) if batch.version >= _SWEPT else None
@@ -157,11 +167,11 @@ class TracksMachine(ReportingMachine):
         return iter(())
 
     def findings(self, now_ns: int) -> Iterator[Finding]:
-        """Yield a finding after unreadable MQTT messages, whose senders get no response."""
+        """Yield a finding after unusable OwnTracks messages, whose senders get no error."""
         since_ms = now_ns // 10**6 - UNREADABLE_LISTED_MS
         recent = takewhile(lambda each: each.received_ms > since_ms, reversed(self._aside.values()))
         if any(each.message for each in recent):
-            problem, reason = "MQTT messages can't be read.", "Their positions are in no track."
+            problem, reason = "OwnTracks messages are set aside.", "Their positions are in no track."
             yield Finding("mqtt", self.name, problem, reason, "GET /set-aside has their devices and reasons.")
 
     def read(self, query: bytes) -> bytes:
@@ -179,6 +189,8 @@ class TracksMachine(ReportingMachine):
         parts |= {f"store.{name}": part for name, part in store.parts.items()}
         if self._suspect:
             parts["suspect"] = encode_value(list(self._suspect.values()))
+        if self._alarms:
+            parts["alarms"] = encode_value(list(self._alarms))
         if sweeper := self._sweeper.save():
             parts["sweeper"] = sweeper
         if screen := self._screen.save():
@@ -191,6 +203,8 @@ class TracksMachine(ReportingMachine):
             kept.load({each.removeprefix(name): part for each, part in parts.items() if each.startswith(name)})
         self._aside = _listed(parts["aside"])
         self._suspect = _listed(parts["suspect"]) if "suspect" in parts else {}
+        alarms = msgspec.msgpack.decode(parts["alarms"], type=list[tuple[str, int, str]]) if "alarms" in parts else []
+        self._alarms = dict.fromkeys(alarms)
         self._sweeper.load(parts.get("sweeper", b""))
         self._screen.load(parts.get("screen", b""))
         self._sums = {}
@@ -247,9 +261,15 @@ class TracksMachine(ReportingMachine):
             doubtful += [self._roster.number_of(name) or 0 for name in self._screen.in_doubt(names)]
             if owners.size < device.size:
                 doubtful += device[is_new & ~is_next].tolist()
+            doubts: dict[int, str] = {}
+            if batch.version >= _HEEDS_DEVICES and any(each.doubt for each in added):
+                doubts = {row: doubt for row, number in enumerate(asked.tolist()) if (doubt := added[number].doubt)}
+                doubtful += device[list(doubts)].tolist()
             if doubtful:
                 rows_judged = np.flatnonzero(np.isin(device, doubtful) & is_new)
-                is_suspect = self._judge(fixes, device, rows_judged, is_next, is_new, limits=limits, now_ms=now_ms)
+                is_suspect = self._judge(
+                    fixes, device, rows_judged, is_next, is_new, doubts=doubts, limits=limits, now_ms=now_ms
+                )
                 newest, owners = fixes[:, is_next], device[is_next]
         self._store.add(fixes if owners.size == device.size else fixes[:, is_new])
         self._roster.move(owners, newest)
@@ -271,11 +291,11 @@ class TracksMachine(ReportingMachine):
 
     def _judge(
         self, fixes: Entries, device: NDArray[np.int64], rows: NDArray[np.intp], is_next: Mask, is_new: Mask,
-        *, limits: Thresholds, now_ms: int,
+        *, doubts: Mapping[int, str], limits: Thresholds, now_ms: int,
     ) -> Mask:  # fmt: skip
         """Check the plausibility of the fixes in `rows`, and return a mask of the suspect ones.
 
-        Corrects the masks `is_next` and `is_new` in place.
+        `doubts` has the devices' own doubts, by row. Corrects the masks `is_next` and `is_new` in place.
         """
         # A fix that is newer than the position may repeat one that was ahead of the clock.
         unchecked = rows[is_next[rows]]
@@ -290,7 +310,7 @@ class TracksMachine(ReportingMachine):
         for number, group in groupby(judged, lambda each: each[0]):
             name, own = self._roster.names[number], list(group)
             position = _samples(self._roster.position_of(number))[0] if self._roster.number_of(name) else None
-            given = [(fix, accuracies[row]) for _, row, fix in own]
+            given = [(fix, accuracies[row], doubts.get(row, "")) for _, row, fix in own]
             verdicts = self._screen.judge(name, position, given, limits, now_ms)
             for (_, row, fix), verdict in zip(own, verdicts, strict=True):
                 is_next[row] = verdict.is_next
@@ -312,11 +332,24 @@ class TracksMachine(ReportingMachine):
         _trim(self._aside)
         return _reply(0, 0, 1, 0)
 
+    def _raise(self, alarm: messages.RaiseAlarm, events: list[Event]) -> bool:
+        """Publish an alarm and return True, unless it repeats a recent one."""
+        key = alarm.device, alarm.time_ms, alarm.alarm
+        if key in self._alarms:
+            return False
+        self._alarms[key] = None
+        _trim(self._alarms)
+        time = utc(alarm.time_ms * 1_000_000, timespec="auto")
+        data = {"device": alarm.device, "alarm": alarm.alarm, "time": time, "lat": alarm.lat, "lon": alarm.lon}
+        events.append(Event(messages.ALARM, alarm.device, encode_value(data)))
+        return True
+
     def _delete(self, name: str, events: list[Event]) -> bool:
         """Delete a device with its rejected and suspect GPS fixes, and return whether anything was known about it."""
         rejected = len(self._aside)
         self._aside = {key: each for key, each in self._aside.items() if each.device != name}
         self._suspect = {key: each for key, each in self._suspect.items() if each.device != name}
+        self._alarms = {key: None for key in self._alarms if key[0] != name}
         self._screen.forget(name)
         if number := self._roster.number_of(name):
             self._sweeper.erase(number)
@@ -437,7 +470,7 @@ def _listed(saved: bytes) -> Listed:
     return {(each.device, each.time_ms): each for each in msgspec.msgpack.decode(saved, type=list[messages.SetAside])}
 
 
-def _trim(listed: Listed) -> None:
+def _trim(listed: dict[Any, Any]) -> None:
     for old in list(islice(listed, max(0, len(listed) - SET_ASIDE_KEPT))):
         del listed[old]
 

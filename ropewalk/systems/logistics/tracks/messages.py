@@ -30,6 +30,9 @@ LATE_FIXES: Final = "fixes.late"
 DEVICE_DELETED: Final = "device.deleted"
 """The kind of the event published when a device is deleted. Its subject is the device."""
 
+ALARM: Final = "device.alarm"
+"""The kind of the event published when a device raises an alarm. Its subject is the device."""
+
 NO_POSITION: Final = (0.0, 0.0)
 
 REPORTED: Final = np.dtype(
@@ -63,6 +66,12 @@ class Fix(msgspec.Struct, frozen=True, array_like=True, gc=False):
     heading: float | None = None
     altitude: float | None = None
     accuracy: float | None = None
+
+
+class DoubtedFix(Fix, frozen=True, array_like=True, gc=False):
+    """A GPS fix that is suspect because its device says why it is no real, current position."""
+
+    doubt: str = ""
 
 
 class Sample(NamedTuple):
@@ -122,10 +131,21 @@ def fixes_in(data: object, device: str | None = None) -> list[Fix]:
 
 
 class AddFixes(msgspec.Struct, frozen=True, array_like=True, tag=True):
-    """Add GPS fixes, encoded as `REPORTED` rows that refer to `devices` by index."""
+    """Add GPS fixes, encoded as `REPORTED` rows that refer to `devices` by index. With a `doubt`, all are suspect."""
 
     devices: tuple[str, ...]
     rows: bytes
+    doubt: str = ""
+
+
+class RaiseAlarm(msgspec.Struct, frozen=True, array_like=True, tag=True):
+    """Publish a device's alarm, with its position if that is known. The reply says whether the alarm is new."""
+
+    device: str
+    time_ms: int
+    alarm: str
+    lat: float | None = None
+    lon: float | None = None
 
 
 class DiscardFix(msgspec.Struct, frozen=True, array_like=True, tag=True):
@@ -149,7 +169,7 @@ class DeleteDevice(msgspec.Struct, frozen=True, array_like=True, tag=True):
     device: str
 
 
-Command = AddFixes | DiscardFix | SetAsideMessage | DeleteDevice
+Command = AddFixes | DiscardFix | SetAsideMessage | DeleteDevice | RaiseAlarm
 
 
 class Added(msgspec.Struct, frozen=True):

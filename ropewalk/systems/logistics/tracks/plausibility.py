@@ -1,6 +1,7 @@
 """Plausibility checks for GPS fixes. A suspect fix stays in the track, but causes no visit and no arrival.
 
     vague      its accuracy is worse than `accuracy_m`
+    doubted    its device says that it is simulated, approximate, or the last known position
     a jump     the device would have been faster than `speed_kmh` since its last trusted fix
     ahead      its time is ahead of the server's clock. It does not become the position, which it would freeze
 
@@ -91,13 +92,21 @@ class Screen:
         return found
 
     def judge(
-        self, name: str, newest: Sample | None, fixes: Iterable[tuple[Sample, int]], limits: Thresholds, now_ms: int
+        self,
+        name: str,
+        newest: Sample | None,
+        fixes: Iterable[tuple[Sample, int, str]],
+        limits: Thresholds,
+        now_ms: int,
     ) -> list[Verdict]:
-        """Return a verdict for each new fix of a device, given with its accuracy or 0. `newest` is its position."""
+        """Return a verdict for each new fix of a device, whose position is `newest`.
+
+        Each fix comes with its accuracy or 0, and with its device's own doubt, if any.
+        """
         doubts = self._doubts.pop(name, None) or _Doubts(newest, newest.time_ms if newest else 0)
         horizon_ms = now_ms + CLOCK_SLACK_MS
         verdicts = []
-        for fix, accuracy in fixes:
+        for fix, accuracy, doubt in fixes:
             doubts.latest_ms = max(doubts.latest_ms, fix.time_ms)
             is_next = newest is None or fix.time_ms > newest.time_ms
             reason = ""
@@ -109,6 +118,7 @@ class Screen:
             elif is_next or (newest is not None and newest.time_ms > horizon_ms):
                 # If the position is ahead of the clock, the device has corrected its time.
                 is_next, doubts.ahead = True, 0
+            reason = reason or doubt
             if not reason and accuracy > limits.accuracy_m:
                 reason = f"accurate to {accuracy:,} m, and the limit is {limits.accuracy_m:,} m"
             if not reason:

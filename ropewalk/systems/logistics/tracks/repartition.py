@@ -58,6 +58,7 @@ class DivisibleTracks(TracksMachine):
                 self._store.add(kept[:, start : start + FIXES_RECORD_MAX])
         self._aside = {key: each for key, each in divided._aside.items() if self._belongs(each.device)}
         self._suspect = {key: each for key, each in divided._suspect.items() if self._belongs(each.device)}
+        self._alarms = {key: None for key in divided._alarms if self._belongs(key[0])}
         self._screen.take_share(divided._screen, self._belongs)
         return self.count_things()
 

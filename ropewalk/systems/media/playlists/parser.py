@@ -3,8 +3,8 @@
 For a media playlist, the log stores what players need: files, durations, ranges, keys, discontinuities, gaps and
 dates, and the text of date ranges. For a multivariant playlist it stores the text.
 
-Other tags are dropped, including those of low-latency HLS: players then play whole segments. A playlist that is
-meaningless without such a tag is refused.
+Other tags, such as advertising cues, stay with the segment that they precede. Those of low-latency HLS are dropped:
+players then play whole segments. A playlist that is meaningless without an unsupported tag is refused.
 
 Checked by: tests/systems/media/playlists/test_writer.py
 """
@@ -23,7 +23,7 @@ from ropewalk.systems.media.messages import GAP, ByteRange, Key, MediaList, Name
 from ropewalk.systems.media.playlists.lines import Line, attributes_of, unquoted
 from ropewalk.systems.media.playlists.references import is_elsewhere, path_in, reference_to
 from ropewalk.systems.media.playlists.validation import Checked, Kind
-from ropewalk.systems.media.playlists.writer import VERSION
+from ropewalk.systems.media.playlists.writer import OF_PLAYLIST, VERSION
 
 _READ: Final = frozenset(
     {
@@ -32,9 +32,18 @@ _READ: Final = frozenset(
         "EXT-X-PROGRAM-DATE-TIME", "EXT-X-INDEPENDENT-SEGMENTS",
     }
 )  # fmt: skip
-_PASSED_ON: Final = frozenset({"EXT-X-DATERANGE", "EXT-X-START"})
-_KNOWN: Final = _READ | _PASSED_ON | {"EXT-X-KEY", "EXT-X-MAP", "EXT-X-GAP", "EXT-X-VERSION", "EXT-X-ALLOW-CACHE"}
-"""The tags that are not reported as dropped. The service sets the HLS version and the cache lifetime itself."""
+_LOW_LATENCY: Final = frozenset(
+    {"EXT-X-PART", "EXT-X-PART-INF", "EXT-X-PRELOAD-HINT", "EXT-X-RENDITION-REPORT", "EXT-X-SERVER-CONTROL"}
+)
+"""The tags that are dropped, because they promise players what the service does not do."""
+
+_KNOWN: Final = (
+    _READ
+    | OF_PLAYLIST
+    | _LOW_LATENCY
+    | {"EXTM3U", "EXT-X-KEY", "EXT-X-MAP", "EXT-X-GAP", "EXT-X-VERSION", "EXT-X-ALLOW-CACHE"}
+)
+"""The tags that don't stay with a segment as they are. The service sets the version and the cache lifetime itself."""
 
 _REFUSED: Final = {
     "EXT-X-SKIP": "This playlist leaves out segments that were sent before. Send all of them.",
@@ -65,7 +74,7 @@ def read(title: str, path: str, checked: Checked) -> MediaList | Variants:
 
 def left_out_of(checked: Checked) -> Sequence[str]:
     """Return the tags of a media playlist that are dropped, in order of appearance, and then its dropped keys."""
-    tags = [line.tag for line in checked.lines if line.tag not in _KNOWN]
+    tags = [line.tag for line in checked.lines if line.tag in _LOW_LATENCY]
     return tuple(dict.fromkeys([*tags, *_dropped_keys(checked.lines)]))
 
 
@@ -101,16 +110,20 @@ class _Reader:
         except OverflowError as error:
             raise Rejected("A segment of this playlist has a date beyond the year 9999.") from error
         type_ = (found["playlist_type"] or "").upper()
+        is_ended = found["is_endlist"] or type_ == "VOD"
+        *of_segments, trailing = _other_tags(lines)
+        # While a playlist is live, its trailing tags come again with their segment.
+        tags = [_written(line) for line in lines if line.tag in OF_PLAYLIST] + (trailing if is_ended else [])
         playlist = MediaList(
             target_s=found["targetduration"],
-            segments=tuple(self._segments(found["segments"], lines)),
+            segments=tuple(self._segments(found["segments"], lines, of_segments)),
             number=found["media_sequence"],
             discontinuities=found.get("discontinuity_sequence", 0),
-            is_ended=found["is_endlist"] or type_ == "VOD",
+            is_ended=is_ended,
             playlist_type=type_ if type_ in ("EVENT", "VOD") else "",
             has_only_i_frames=found["is_i_frames_only"],
             is_independent=found["is_independent_segments"],
-            tags=tuple(_written(line) for line in lines if line.tag in _PASSED_ON),
+            tags=tuple(tags),
             files=tuple(self._maybe_named(line.value for line in lines if line.tag == "EXT-X-DATERANGE")),
         )
         _check_bounds(playlist)
@@ -123,12 +136,14 @@ class _Reader:
                 with suppress(Rejected):
                     yield path_in(self._title, self._path, text)
 
-    def _segments(self, segments: Sequence[Mapping[str, Any]], lines: Sequence[Line]) -> list[Segment]:
+    def _segments(
+        self, segments: Sequence[Mapping[str, Any]], lines: Sequence[Line], other_tags: Sequence[Sequence[str]]
+    ) -> list[Segment]:
         read: list[Segment] = []
         end = 0
         # A tag behind the last segment belongs to none, and the parser takes it for one.
         segments = [each for each in segments if "uri" in each]
-        for each, (key, section, is_gap) in zip(segments, self._read_before(lines), strict=True):
+        for each, (key, section, is_gap), tags in zip(segments, self._read_before(lines), other_tags, strict=True):
             range_ = _range(each.get("byterange"), end)
             end = 0 if range_ is None else range_.offset + range_.length
             time = each.get("program_date_time")
@@ -141,7 +156,7 @@ class _Reader:
                     section=section,
                     is_discontinuous=bool(each["discontinuity"]),
                     time="" if time is None else time.isoformat(),
-                    title=each["title"].strip(),
+                    title="\n".join([each["title"].strip(), *tags]),
                 )
             )
         return read
@@ -207,6 +222,17 @@ class _Reader:
         path = path_in(self._title, self._path, uri)
         known[path] = None
         return reference_to(path, self._path)
+
+
+def _other_tags(lines: Sequence[Line]) -> list[list[str]]:
+    """Return the tags that the service doesn't read: those before each segment, and then those after the last."""
+    tags: list[list[str]] = [[]]
+    for line in lines:
+        if not line.tag:
+            tags.append([])
+        elif line.tag not in _KNOWN:
+            tags[-1].append(_written(line))
+    return tags
 
 
 def _check_bounds(playlist: MediaList) -> None:

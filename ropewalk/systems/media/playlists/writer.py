@@ -20,6 +20,9 @@ from ropewalk.systems.media.playlists.references import reference_to
 VERSION: Final = "v"
 """The URL query parameter that names a file's version."""
 
+OF_PLAYLIST: Final = frozenset({"EXT-X-DATERANGE", "EXT-X-START"})
+"""Those of a playlist's `tags` that are written before its segments. The others follow the last segment."""
+
 
 class SegmentsText(NamedTuple):
     """Rendered segments: their lines, the HLS version that they need, whether any has a date, and the last one."""
@@ -83,7 +86,13 @@ def _around_chunks(chunks: SegmentsText, playlist: MediaList, path: str) -> tupl
     head, rest = str(written.dumps()).split("\n", 1)
     # Date ranges mean nothing to players that can't tell the date of any segment.
     tags = [tag for tag in playlist.tags if newest.has_time or not tag.startswith("#EXT-X-DATERANGE")]
-    return "\n".join([head, *tags, rest]).encode(), newest.content + b"#EXT-X-ENDLIST\n" * playlist.is_ended
+    leading = [tag for tag in tags if _is_leading(tag)]
+    trailing = [f"{tag}\n" for tag in (*tags, "#EXT-X-ENDLIST") if playlist.is_ended and not _is_leading(tag)]
+    return "\n".join([head, *leading, rest]).encode(), newest.content + "".join(trailing).encode()
+
+
+def _is_leading(tag: str) -> bool:
+    return tag[1:].partition(":")[0] in OF_PLAYLIST
 
 
 def _read_before(segments: Sequence[Segment], path: str, previous: Segment | None) -> Iterator[str]:
@@ -107,17 +116,18 @@ def _read_before(segments: Sequence[Segment], path: str, previous: Segment | Non
 
 
 def _segment(segment: Segment, path: str, before: str) -> openm3u8.Segment:
+    title, *tags = segment.title.split("\n")
     written = openm3u8.Segment(
         uri=_uri(segment.file, path),
         duration=segment.duration_us / 1_000_000,
-        title=segment.title,
+        title=title,
         byterange=_range(segment.range),
         program_date_time=datetime.fromisoformat(segment.time) if segment.time else None,
         discontinuity=segment.is_discontinuous,
         gap_tag=segment.file.version == GAP,
     )
     # With the keys: openm3u8 itself writes that of the segment first, and the section would seem to have it too.
-    written.init_section = before
+    written.init_section = "\n".join(filter(None, (before, *tags)))
     return written
 
 

@@ -8,8 +8,9 @@ from http import HTTPStatus
 
 import pytest
 
+from ropewalk.systems.commerce.catalogue import importer
 from ropewalk.systems.commerce.catalogue.importer import import_once
-from ropewalk.systems.commerce.catalogue.limits import BATCH_ROWS
+from ropewalk.systems.commerce.catalogue.limits import BATCH_ROWS, VARIANTS_MAX
 from ropewalk.systems.commerce.service import commerce
 from tests import patient_httpx as httpx
 from tests.attention import ignored_notices
@@ -154,10 +155,11 @@ async def test_cells_that_would_change_a_sale_are_imported_with_a_warning() -> N
     )
     async with client_of(commerce) as (client, _):
         assert "warnings" not in (await client.post("/catalogue", content=usual)).json()
-        imported = (await client.post("/catalogue", content=f"{usual}Card,9,1,TRUE,exempt,amazon,FALSE,12,\n")).json()
+        imported = (
+            await client.post("/catalogue", content=f"{usual}Card,9,1,FALSE,exempt,amazon,FALSE,12,\n")
+        ).json()
         assert (imported["variants"], imported["errors"]) == (2, [])
         headings = [
-            "Gift Card",
             "Variant Taxable",
             "Variant Fulfillment Service",
             "Included / Canada",
@@ -166,3 +168,41 @@ async def test_cells_that_would_change_a_sale_are_imported_with_a_warning() -> N
         expected = [f"{each!r} is ignored, first in line 3" for each in headings]
         assert [each.partition(". ")[0] for each in imported["warnings"]] == expected
         assert len(ignored_notices((await client.get("/health")).json())) == len(headings)
+
+
+@pytest.mark.anyio
+async def test_each_row_of_a_gift_card_that_would_go_on_sale_is_refused() -> None:
+    file = (
+        "Handle,Title,Status,Gift Card,Option1 Value,SKU,Price,Inventory quantity\n"
+        "card,Card,active,TRUE,50,card-50,50,9\ncard,,,,100,card-100,100,9\n"
+        "old,Old card,archived,TRUE,,old,5,9\nmug,Mug,active,FALSE,,mug,9,9\n"
+    )
+    async with client_of(commerce) as (client, _):
+        imported = (await client.post("/catalogue", content=file)).json()
+        assert [(each["line"], each["column"]) for each in imported["errors"]] == [(2, "Gift Card"), (3, "Gift Card")]
+        assert [each["handle"] for each in (await client.get("/products")).json()["items"]] == ["mug"]
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("cause", ["conflict", "limit"])
+async def test_a_product_whose_last_row_is_refused_is_never_on_sale(cause, monkeypatch) -> None:
+    monkeypatch.setattr(
+        "ropewalk.systems.commerce.catalogue.csv_reader.BATCH_ROWS", 1 if cause == "conflict" else VARIANTS_MAX // 4
+    )
+    last = "tee,,,S,tee-l,9" if cause == "conflict" else "\n".join(f"tee,,,{n},{n},9" for n in range(VARIANTS_MAX))
+    head = "Handle,Title,Status,Option1 Value,SKU,Price\n"
+    stored = f"{head}tee,Tee,draft,S,tee-s,9\ntee,,,L,tee-l,9\n"
+    first = "tee,Tee,active,M,tee-m,9\n"
+    async with client_of(commerce) as (client, _):
+        assert (await client.post("/catalogue", content=stored)).json()["errors"] == []
+        put, statuses = importer._Writing._put, []
+
+        async def observed(*given):
+            updated = await put(*given)
+            statuses.append((await client.get("/products/tee")).status_code)
+            return updated
+
+        monkeypatch.setattr(importer._Writing, "_put", observed)
+        imported = (await client.post("/catalogue", content=f"{head}{first}mug,Mug,active,,mug,9\n{last}\n")).json()
+        assert imported["errors"]
+        assert set(statuses) == {404}

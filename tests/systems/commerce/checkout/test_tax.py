@@ -201,7 +201,7 @@ def settings(*rates, **options):
         ([CITY, OVERRIDING | {"regions": []}], "0", False),
         ([CITY, OVERRIDING, CLOTHING | {"percent": 2, "postcodes": ["191"]}], "2", False),
         ([CITY, CLOTHING, CLOTHING | {"percent": 2, "postcodes": ["191"]}], "2", False),
-        ([CITY | {"regions": ["NY"]}, CLOTHING], "0", False),
+        ([CITY | {"regions": ["NY"], "postcodes": ["100"]}, CLOTHING], "0", False),
         ([CITY | {"percent": 0}, CLOTHING], "0", False),
         ([CITY | {"postcodes": ["15"]}, CLOTHING | {"postcodes": ["19"]}], "0", False),
     ],

@@ -188,7 +188,7 @@ def test_a_fix_between_stops_needs_only_the_vehicle_even_on_a_full_round() -> No
     for stop in range(FOLLOWED_MAX + 1):
         street.plan(str(stop), 5 + stop, stop)
     street.drive((0, 0))
-    assert len(street.announced) == FOLLOWED_MAX
+    assert len(street.announced) == FOLLOWED_MAX + 1
     # Any use of this round would raise.
     street.values["rvan"] = street.values["t0"]
     before = dict(street.values)

@@ -5,6 +5,7 @@ import json
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -27,6 +28,7 @@ from ropewalk.systems.logistics.shipments.messages import PLANNED, Place, Shipme
 from tests import patient_httpx as httpx
 from tests.runtime.served import client_of, problem
 from tests.systems.logistics.shipments.events import document, event
+from tests.waiting import until
 
 GOAL = {"lat": 52.5, "lon": 13.4, "metres": 200}
 NOTHING = dict.fromkeys(("early", "eta", "late", "arrived"))
@@ -168,15 +170,35 @@ def test_a_fix_at_the_very_place_is_estimated_once() -> None:
     assert len(_forward(trip, past, [(time_ms, 0.5) for time_ms in range(20)]).made) == 1
 
 
-def test_a_device_is_followed_with_its_newest_shipments() -> None:
+@pytest.mark.parametrize(("version", "first"), [(5, 2), (6, 0)])
+def test_only_old_records_end_the_following_of_a_devices_oldest_shipments(version: int, first: int) -> None:
     state: dict[str, Value] = {}
     for number in range(FOLLOWED_MAX + 2):
         shipment = Shipment((), "van", Place(52.5, 13.4, 200))
         planned = ReceivedEvent("shipments/0", number + 1, 0, PLANNED, f"order-{number}", to_builtins(shipment))
-        state.update(apply(state, Entry(planned, 0, Position(1))).writes)  # type: ignore[arg-type]
+        state.update(apply(state, Entry(planned, 0, Position(1), version=version)).writes)  # type: ignore[arg-type]
     followed = state["dvan"]
     assert isinstance(followed, Followed)
-    assert followed.shipments == tuple(f"order-{number}" for number in range(2, FOLLOWED_MAX + 2))
+    assert followed.shipments == tuple(f"order-{number}" for number in range(first, FOLLOWED_MAX + 2))
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("stop", [{}, {"stop": 1}])
+async def test_a_shipment_is_refused_while_its_device_has_too_many_open_ones(stop, monkeypatch) -> None:
+    monkeypatch.setattr("ropewalk.systems.logistics.arrivals.machine.FOLLOWED_MAX", 2)
+    monkeypatch.setattr("ropewalk.systems.logistics.shipments.routes._ROOM_S", 20.0)
+    shipment = {"device": "van", "to": {"lat": 52.5, "lon": 13.4, "metres": 200}, **stop}
+    async with client_of(logistics_with()) as (client, _):
+
+        async def is_followed(id_: str) -> bool:
+            return (await client.get(f"/arrivals/{id_}")).is_success
+
+        for id_ in "abb":
+            (await client.put(f"/shipments/{id_}", json=shipment)).raise_for_status()
+            await until(partial(is_followed, id_))
+        refused = await client.put("/shipments/c", json=shipment)
+        assert (refused.status_code, (await client.get("/shipments/c")).status_code) == (409, 404)
+        assert (await client.put("/shipments/c", json=shipment | {"device": "lorry"})).is_success
 
 
 def test_a_vague_fix_and_a_jump_do_not_arrive_but_a_stored_fix_does() -> None:

@@ -11,8 +11,10 @@ from ropewalk.systems.logistics.arrivals.machine import answer
 from ropewalk.systems.logistics.arrivals.messages import Arrival, GetArrival
 from ropewalk.systems.logistics.arrivals.state import Value
 from ropewalk.systems.logistics.service import logistics
-from ropewalk.systems.logistics.shipments.messages import GetShipment, Shipment
+from ropewalk.systems.logistics.shipments.messages import GetShipment, GetStatus, Shipment, Standing
+from ropewalk.systems.logistics.tracks.messages import ListSuspect
 from tests.stored import replay
+from tests.systems.logistics.shipments.events import PALLET
 
 STORED = Path(__file__).parent / "stored"
 
@@ -44,3 +46,16 @@ def test_a_loop_replays_by_its_own_rules_and_gives_an_estimate_within_hours(vers
     arrival = decode_value(replayed("arrivals", version).read(encode_value(GetArrival("b"))), Arrival)
     assert round((arrival.estimate.at_ms - arrival.fix_ms) / 60_000) == 92
     assert [each["eta"][:10] for each in announced] == [day]
+
+
+@pytest.mark.parametrize(("version", "suspect", "status"), [(4, 0, "in_transit"), (5, 1, "exception")])
+def test_a_simulated_fix_and_a_theft_replay_by_their_own_rules(version: int, suspect: int, status: str) -> None:
+    tracks, shipments = (replayed(name, f"{version}-marks") for name in ("tracks", "shipments"))
+    assert len(decode_value(tracks.read(encode_value(ListSuspect(10))), list)) == suspect
+    assert decode_value(shipments.read(encode_value(GetStatus(PALLET))), Standing).status == status
+
+
+def test_the_logs_of_the_stages_after_a_simulated_fix_with_an_alarm_replay() -> None:
+    replayed("places", "4-marks")
+    replayed("notices", "4-marks")
+    assert decode_value(replayed("arrivals", "6-marks").read(encode_value(GetArrival("a"))), Arrival).is_waiting

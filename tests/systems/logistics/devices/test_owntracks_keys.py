@@ -37,6 +37,22 @@ def test_messages_are_decrypted_over_mqtt_and_http(monkeypatch: pytest.MonkeyPat
     asyncio.run(main())
 
 
+@pytest.mark.anyio
+async def test_an_unencrypted_location_of_a_topic_with_a_key_is_set_aside(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv(VARIABLE, '{"owntracks/ada": "hers"}')
+    plain = b'{"_type": "location", "lat": 52.5, "lon": 13.4}'
+    async with client_of(logistics_with()) as (client, node):
+        messages = [Publish("owntracks/ada/watch", each, 1) for each in (plain, b'{"_type": "lwt"}')]
+        await keep_in(node.companions["tracks"])(messages)
+        for user in ("ada", "adam"):
+            assert (await client.post(f"/pub?u={user}&d=phone", content=plain)).json() == []
+        aside = (await client.get("/set-aside")).json()["items"]
+        assert sorted(each["device"] for each in aside) == ["owntracks/ada/phone", "owntracks/ada/watch"]
+        assert [each["device"] for each in (await client.get("/positions")).json()["items"]] == [
+            "owntracks/adam/phone"
+        ]
+
+
 def test_only_the_start_of_a_huge_topic_is_searched_and_quoted() -> None:
     with pytest.raises(Problem, match=r"no key for '/{512}'"):
         decrypt("", "/" * 200_000)

@@ -3,11 +3,13 @@
 import asyncio
 from http import HTTPStatus
 
+import msgspec
 import pytest
 
 from ropewalk.systems.logistics.service import logistics, logistics_with
 from tests.attention import ignored_notices
 from tests.runtime.served import client_of
+from tests.waiting import until
 
 TRACCAR = """
 {"device_id": "van", "location": {"timestamp": 1401873011000, "coords": {"latitude": 1.5, "longitude": 2.5}}}
@@ -102,18 +104,15 @@ async def test_an_element_that_changes_a_reports_meaning_is_reported_and_its_fix
         f"{query}&batt=5&mock=false&alarm=&cell=1,2,3,4": [],
         FORWARDED.replace('{"motion": true}', "null"): [],
         location + '"t": ["u"]}': [],
-        f"{query}&alarm=sos&driverUniqueId=7": ["alarm", "driverUniqueId"],
+        f"{query}&alarm=sos&driverUniqueId=7": ["driverUniqueId"],
         "id=van&wifi=00-11,-60": ["cell or wifi"],
-        TRACCAR.replace('"coords"', '"mock": true, "extras": {"alarm": "sos"}, "coords"'): ["mock", "alarm"],
-        FORWARDED.replace("motion", "approximate"): ["approximate"],
-        location + '"t": "l"}': ["t = l or L"],
         location.replace("location", "transition") + '"event": "enter"}': ["transition"],
     }
     async with client_of(logistics) as (client, _):
         for body, names in reports.items():
             response = (await client.post("/", content=body)).raise_for_status()
             assert [each[7:].partition(" is ignored")[0] for each in response.headers.get_list("warning")] == names
-        assert len(ignored_notices((await client.get("/health")).json())) == 7
+        assert len(ignored_notices((await client.get("/health")).json())) == 3
         assert (await client.get("/set-aside")).json()["items"] == []
 
 
@@ -137,3 +136,68 @@ def test_another_encoding_is_read_only_if_it_is_named(
             assert "Łódź" in (await client.get("/positions")).text
 
     asyncio.run(main())
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize(
+    ("body", "reason"),
+    [
+        ("id=van&lat=1.5&lon=2.5&mock=true", "simulated"),
+        (TRACCAR.replace('"coords"', '"mock": true, "coords"'), "simulated"),
+        (FORWARDED.replace("motion", "approximate"), "approximate"),
+        (
+            FORWARDED.replace('"attributes"', '"outdated": true, "attributes"'),
+            "last known",
+        ),
+        ('{"_type": "location", "topic": "van", "lat": 1.5, "lon": 2.5, "t": "l"}', "last known"),
+    ],
+    ids=["query", "client", "approximate", "outdated", "owntracks"],
+)
+async def test_a_fix_that_its_device_doubts_is_suspect(body: str, reason: str) -> None:
+    async with client_of(logistics) as (client, _):
+        assert "warning" not in (await client.post("/", content=body)).raise_for_status().headers
+        [suspect] = (await client.get("/suspect")).json()["items"]
+        assert reason in suspect["reason"]
+
+
+@pytest.mark.anyio
+async def test_a_simulated_fix_among_real_ones_makes_no_shipment_arrive() -> None:
+    def at(minute: int, lat: float, **marks: object) -> dict[str, object]:
+        return {"timestamp": f"2026-01-01T10:{minute}:00Z", "coords": {"latitude": lat, "longitude": 2.5}, **marks}
+
+    async with client_of(logistics) as (client, _):
+        await client.put("/shipments/a", json={"device": "van", "to": {"lat": 1.5, "lon": 2.5, "metres": 50}})
+        locations = [at(10, 1.6), at(20, 1.5, mock=True), at(21, 1.5, mock=True)]
+        assert (await client.post("/", json={"device_id": "van", "locations": locations})).json()["suspect"] == 2
+        await client.post("/", json={"device_id": "van", "location": at(30, 1.5)})
+
+        async def arrived() -> str | None:
+            return (await client.get("/arrivals/a")).json()["arrived"]
+
+        assert await until(arrived) == "2026-01-01T10:30:00Z"
+
+
+@pytest.mark.anyio
+async def test_each_alarm_is_a_public_event_once_even_without_a_position() -> None:
+    reports = [
+        "id=van&lat=1.5&lon=2.5&timestamp=1767258611",
+        *["id=van&lat=1.5&lon=2.5&timestamp=1767258611&alarm=sos"] * 2,
+        "id=van&timestamp=1767258612&alarm=powerCut",
+        '{"device_id": "van", "location": {"timestamp": 1767258613, "extras": {"alarm": "sos"}}}',
+        '{"_type": "location", "topic": "van", "lat": 1.5, "lon": 2.5, "tst": 1767258614, "t": "!"}',
+    ]
+    async with client_of(logistics) as (client, node):
+        for body in reports:
+            assert "warning" not in (await client.post("/", content=body)).raise_for_status().headers
+
+        async def alarms() -> list[dict[str, object]]:
+            page = await node.companions["notices"].partitions[0].read_events(0)
+            found = [msgspec.msgpack.decode(each.event.data) for each in page.events]
+            return found if found and found[-1]["alarm"] == "tow" else []
+
+        assert [(each["alarm"], each["time"], each["lat"]) for each in await until(alarms)] == [
+            ("sos", "2026-01-01T09:10:11Z", 1.5),
+            ("powerCut", "2026-01-01T09:10:12Z", None),
+            ("sos", "2026-01-01T09:10:13Z", None),
+            ("tow", "2026-01-01T09:10:14Z", 1.5),
+        ]

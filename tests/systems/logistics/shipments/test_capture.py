@@ -137,9 +137,6 @@ def test_what_is_dropped_or_missing_from_a_status_is_reported_and_the_document_c
     documents = [
         (document(event("receiving", disposition="returned", bizLocation={"id": shop}, **bound)), []),
         (document(withdrawn(event("destroying"))), []),
-        (document(event("receiving", bizLocation={"id": hub}, **bound)), ["destinationList"]),
-        (document(event("receiving", disposition="damaged")), ["disposition"]),
-        (document(event("holding", persistentDisposition={"set": ["recalled"]})), ["disposition"]),
         (document(event(quantityList=[{"epcClass": "urn:epc:class:lgtin:4012345.012345.9"}])), ["quantityList"]),
         (document(event("other", action="DELETE")), ["The end of an item"]),
         (document(event(action="DELETE", **transaction)), ["DELETE of a transaction"]),
@@ -153,6 +150,44 @@ def test_what_is_dropped_or_missing_from_a_status_is_reported_and_the_document_c
             response = (await client.post("/epcis/capture", json=given)).raise_for_status()
             assert (response.status_code, response.json()["success"]) == (202, True)
             assert [each[7:].partition(" is ignored")[0] for each in response.headers.get_list("warning")] == names
-        assert len(ignored_notices((await client.get("/health")).json())) == 9
+        assert len(ignored_notices((await client.get("/health")).json())) == 7
+
+    with_shipments(check)
+
+
+def test_goods_that_are_lost_damaged_or_received_at_another_site_are_an_exception() -> None:
+    hub, shop = "urn:epc:id:sgln:4012345.00001.0", "urn:epc:id:sgln:4012345.00002.0"
+    door = "https://id.gs1.org/414/4012345000023/254/7"
+    bound = {"destinationList": [{"type": "location", "destination": shop}]}
+    steps = [
+        ("shipping", {"disposition": "returned"}, "in_transit", None),
+        ("inspecting", {"disposition": "stolen"}, "exception", "stolen"),
+        ("holding", {"persistentDisposition": {"set": ["recalled"]}}, "exception", "recalled"),
+        ("receiving", {"bizLocation": {"id": hub}, **bound}, "exception", "received_elsewhere"),
+        ("receiving", {"readPoint": {"id": door}, **bound}, "delivered", None),
+        ("receiving", {"disposition": "damaged"}, "exception", "damaged"),
+        ("destroying", {"action": "DELETE"}, "exception", "destroyed"),
+    ]
+
+    async def check(client: httpx.AsyncClient) -> None:
+        for minute, (step, fields, *expected) in enumerate(steps):
+            response = await client.post("/epcis/capture", json=document(event(step, minute=minute, **fields)))
+            assert "warning" not in response.raise_for_status().headers
+            status = (await client.get("/status", params={"epc": PALLET})).json()
+            assert [status["status"], status.get("disposition")] == expected
+
+    with_shipments(check)
+
+
+def test_a_stolen_case_is_not_delivered_with_its_pallet() -> None:
+    case = "urn:epc:id:sgtin:4012345.011111.1"
+    packed = event("packing", type="AggregationEvent", action="ADD", parentID=PALLET, childEPCs=[case])
+    del packed["epcList"]
+
+    async def check(client: httpx.AsyncClient) -> None:
+        stolen = event("inspecting", minute=1, disposition="stolen", epcList=[case])
+        await captured(client, packed, stolen, event("receiving", minute=2))
+        statuses = [(await client.get("/status", params={"epc": each})).json()["status"] for each in (PALLET, case)]
+        assert statuses == ["delivered", "exception"]
 
     with_shipments(check)

@@ -182,3 +182,13 @@ def test_playlists_of_strangers_say_the_same_afterwards(path) -> None:
     assert (again.segments, again.variants, again.duration_s) == (
         checked.segments, checked.variants, checked.duration_s,
     )  # fmt: skip
+
+
+def test_cues_and_unknown_tags_stay_with_their_segment() -> None:
+    body = [
+        *("#EXT-X-CUE-OUT:4", "#EXT-X-ASSET:CAID=0x1", "#EXTINF:4.000000,advert", "http://a.example/0.ts"),
+        *("#EXT-X-CUE-IN", "#EXTINF:4.000000,", "http://a.example/1.ts", "#EXT-X-CUE-OUT:0", "#EXT-X-ENDLIST"),
+    ]
+    checked = check("\n".join(["#EXTM3U", "#EXT-X-TARGETDURATION:4", *body]).encode())
+    assert left_out_of(checked) == ()
+    assert write(read("t", "index.m3u8", checked), "index.m3u8").splitlines()[-len(body) :] == body
