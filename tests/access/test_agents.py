@@ -123,3 +123,18 @@ def test_a_signature_is_a_credential_only_while_the_shop_trusts_it(tmp_path, mon
             assert problem(await agent.send("GET", at)) == (401, "bad_credential")
 
     asyncio.run(main())
+
+
+def test_an_anonymous_client_gets_neither_the_ids_of_orders_nor_a_customers_addresses(tmp_path) -> None:
+    async def main() -> None:
+        async with secured(commerce, access_folder(tmp_path, anonymous='["client"]')) as served:
+            await set_up(served)
+            assert (await served.http.get("/orders")).status_code == 401
+            cart = {
+                **BUYING,
+                "buyer": {"email": "ada@example.com"},
+                "fulfillment": {"methods": [{"type": "shipping"}]},
+            }
+            assert "1 Quay" not in (await served.http.post(SESSIONS, json=cart)).raise_for_status().text
+
+    asyncio.run(main())

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from starlette.requests import Request as HttpRequest
 from starlette.responses import Response
 
-from ropewalk.access import IN_HANDLER, Permission, verified_caller
+from ropewalk.access import IN_HANDLER, Permission, check_local_key, verified_caller
 from ropewalk.errors import Rejected, RopewalkError
 from ropewalk.http import Problem, ask_as, deadline_s_of, json_response, not_found, operation_of, problem_response
 from ropewalk.runtime import DEADLINE_PARAMETER, JSON, WRITE_PARAMETERS, Operation, Parameter, ServiceHandle
@@ -147,6 +147,16 @@ def _operation(
     )
 
 
+_LIST_ORDERS: Final = operation_of(orders.LIST_ORDERS)
+
+
+async def _list_orders(service: ServiceHandle, http: HttpRequest) -> Response:
+    # An id opens its order, and a proxy for `/orders/ID` passes this path on too.
+    check_local_key(http)
+    response: Response = await _LIST_ORDERS.handler(service, http)
+    return response
+
+
 CHECKOUT_OPERATIONS: Final = (
     _operation("GET", "/.well-known/ucp", "Show the shop's profile for agents", _profile, dict, needs="public"),
     _operation(
@@ -190,5 +200,5 @@ CHECKOUT_OPERATIONS: Final = (
         Order,
         needs="operate",
     ),
-    replace(operation_of(orders.LIST_ORDERS), credential=signer_of),
+    replace(_LIST_ORDERS, handler=_list_orders, credential=signer_of),
 )

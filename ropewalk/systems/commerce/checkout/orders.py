@@ -1,7 +1,7 @@
 """HTTP routes for orders and payments.
 
     GET /orders/{id}                         PUT /orders/{id}    sets its fulfillment events and adjustments
-    GET /orders?after=&limit=&unsent=        the orders, oldest first
+    GET /orders?after=&limit=&unsent=        the orders, oldest first; needs a credential or the local key
     GET /order-records?from=&to=&email=      the same with buyers and lines, for operators
     DELETE /order-records/{id}/buyer         erases an order's personal data
     GET /payments?after=&limit=              every payment, with its state
@@ -19,7 +19,7 @@ import msgspec
 from starlette.requests import Request as HttpRequest
 from starlette.responses import Response
 
-from ropewalk.access import ANONYMOUS, IN_HANDLER, may_not, verified_caller
+from ropewalk.access import ANONYMOUS, IN_HANDLER, may_not, not_signed_in, verified_caller
 from ropewalk.core import EPOCH, NO_ID, Page, Paged, Refused
 from ropewalk.http import (
     CallOptions,
@@ -46,12 +46,10 @@ from ropewalk.systems.commerce.checkout.messages import (
     GetOrderRecord,
     ListOrders,
     ListPayments,
-    Look,
     OrderRecord,
     OrderRow,
     PaymentRows,
     PutNotes,
-    Seen,
     Ship,
 )
 from ropewalk.systems.commerce.checkout.payments import SECRET, Payment, secret, states_of
@@ -182,11 +180,8 @@ LIST_PAYMENTS: Final = Router(read_needs="read").endpoint(
 
 async def _list_orders(service: ServiceHandle, asked: OrdersAsked, terms: CallOptions) -> Orders:
     check_page(asked)
-    seen: Seen = await ask_as(service, Look(), Seen, deadline_s=terms.left_s)
-    if seen.shop.has_signed_agents and (terms.caller is None or terms.caller.name == ANONYMOUS):
-        # Such a shop's proxy passes /orders on from outside.
-        detail = "Agents see only their own orders here. Operators list all with `ropewalk commerce orders`."
-        raise Problem(HTTPStatus.FORBIDDEN, "forbidden", detail)
+    if terms.caller is not None and terms.caller.name == ANONYMOUS:
+        raise not_signed_in()
     if (asked.from_, asked.to) != (None, None):
         page = await _find(service, asked, terms, email=None)
         return Orders([each.row for each in page.items], page.next)

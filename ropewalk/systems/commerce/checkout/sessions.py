@@ -19,7 +19,7 @@ from starlette.requests import Request as HttpRequest
 from starlette.responses import Response
 
 from ropewalk import Stale
-from ropewalk.access import is_owner, verified_caller
+from ropewalk.access import has_local_key, is_owner, verified_caller
 from ropewalk.coordination.sagas import (
     NOT_STARTED,
     State,
@@ -364,7 +364,7 @@ async def _change(
     deadline_s = deadline_s_of(http)
     look = messages.Look(b"" if asking is None else asking.key, id_, "" if asked.buyer is None else asked.buyer.email)
     # Anybody can name any buyer, so only the shop's own programs see and add to a buyer's stored addresses.
-    is_limited = not is_shop(verified_caller(http))
+    is_limited = not (is_shop(verified_caller(http)) or has_local_key(http))
     for _ in range(_TRIES):
         seen: Seen = await ask_as(service, look, Seen, deadline_s=deadline_s)
         if seen.answered is not None:

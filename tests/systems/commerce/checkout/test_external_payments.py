@@ -24,10 +24,11 @@ from ropewalk.systems.commerce.checkout.external_payments import (
 from ropewalk.systems.commerce.checkout.messages import Outside
 from ropewalk.systems.commerce.checkout.payments import HANDLER as SIMULATED
 from ropewalk.systems.commerce.checkout.payments import SECRET, Credential, Instrument, payer_of
-from ropewalk.systems.commerce.service import commerce
+from ropewalk.systems.commerce.service import commerce, commerce_with
 from tests import patient_httpx as httpx
 from tests.runtime.served import client_of
 from tests.systems.commerce.checkout.shops import begin, open_shop
+from tests.waiting import until
 
 ANSWERS = {
     Kind.AUTHORISE: AUTHORISED,
@@ -231,3 +232,31 @@ def test_the_shop_says_how_buyers_can_pay_and_refuses_what_it_cannot_use() -> No
             assert bank.asked == []
 
     asyncio.run(main())
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("answer", ["authorised", "declined: no funds"])
+async def test_a_token_is_deleted_with_its_saga(answer: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("ROPEWALK_PAYMENT_HANDLER", "bank")
+    instrument = {"handler_id": "bank", "credential": {"type": "token", "token": "tok_4f9c"}}
+    async with client_of(commerce_with(kept_s=0)) as (client, node):
+        await open_shop(client)
+        path = f"{await begin(client, rose=1)}/complete"
+        completing = asyncio.create_task(client.post(path, json={"payment": {"instruments": [instrument]}}))
+
+        async def tasks() -> list[dict[str, Any]]:
+            return (await client.get("/saga-tasks")).json()["items"]
+
+        async def is_deleted() -> bool:
+            return not holders()
+
+        def holders() -> list[str]:
+            saved = {name: each.replicas[0].partition.machine.save() for name, each in node.colocated.items()}
+            return [name for name, each in saved.items() if b"tok_4f9c" in b"".join(each.parts.values())]
+
+        for reply in (answer, "captured")[: 2 if answer == "authorised" else 1]:
+            [task] = await until(tasks)
+            assert holders()
+            await client.post(f"/sagas/{task['id']}/answer", json={"step": task["step"], "reply": reply})
+        await completing
+        await until(is_deleted)

@@ -12,6 +12,7 @@ from ropewalk import open_engine, open_node
 from ropewalk.http.server import serving
 from ropewalk.systems.commerce.service import commerce_with
 from tests import patient_httpx as httpx
+from tests.local_key import AS_OPERATOR
 from tests.runtime.served import client_of
 from tests.systems.commerce.checkout.shops import SHOP, lines, open_shop, paying, shipping, shop_client
 
@@ -88,6 +89,8 @@ def test_an_erased_buyer_is_in_no_value_of_the_shop() -> None:
     async def main() -> None:
         async with client_of(commerce_with()) as (client, node):
             await open_shop(client)
+            # Only then is the address saved.
+            client.headers.update(AS_OPERATOR)
             fulfillment = shipping()
             fulfillment["methods"][0]["destinations"].append({"street_address": "3 Pier", "address_country": "US"})
             id_ = (await buy(client, "ida", fulfillment=fulfillment))["order"]["id"]

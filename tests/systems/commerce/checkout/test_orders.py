@@ -9,7 +9,7 @@ import pytest
 
 from tests import patient_httpx as httpx
 from tests.systems.commerce.checkout.listening import listening_agent
-from tests.systems.commerce.checkout.shops import SHOP, begin, paying, shop_client
+from tests.systems.commerce.checkout.shops import begin, paying, shop_client
 
 SECRET = {"simulation-secret": "s3cret"}
 
@@ -120,8 +120,7 @@ def test_orders_are_listed_in_pages_and_by_what_is_not_sent() -> None:
             assert ([each["id"] for each in first["items"] + last["items"]], last["next"]) == (orders, None)
             unsent = (await client.get("/orders", params={"unsent": "true"})).json()["items"]
             assert [(each["id"], each["unsent"]) for each in unsent] == [(orders[0], 2), (orders[2], 2)]
-            await client.put("/shop", json={**SHOP, "has_signed_agents": True})
-            assert (await client.get("/orders")).status_code == HTTPStatus.FORBIDDEN
+            assert (await client.get("/orders", auth=None)).status_code == HTTPStatus.FORBIDDEN
 
     asyncio.run(main())
 

@@ -12,6 +12,7 @@ import pytest
 from ropewalk.systems.commerce.service import commerce
 from tests import patient_httpx as httpx
 from tests.access.secured import access_folder, secured
+from tests.local_key import AS_OPERATOR
 from tests.systems.commerce.checkout.shops import begin, lines, open_shop, paying, shipping, shop_client
 
 SESSIONS = "/checkout-sessions"
@@ -168,8 +169,9 @@ def test_a_known_buyer_chooses_among_their_addresses(tmp_path: Path) -> None:
     run_with_key(body, tmp_path)
 
 
-def test_a_new_address_is_there_at_the_next_checkout(tmp_path: Path) -> None:
+def test_a_new_address_is_there_at_the_next_checkout() -> None:
     async def body(client: httpx.AsyncClient) -> None:
+        client.headers.update(AS_OPERATOR)
         buyer = {"email": "ben@example.com"}
         method = {"type": "shipping"}
         session = await create(client, buyer=buyer, fulfillment={"methods": [method]})
@@ -181,7 +183,7 @@ def test_a_new_address_is_there_at_the_next_checkout(tmp_path: Path) -> None:
         assert wanted[0]["id"]
         assert later["fulfillment"]["methods"][0]["destinations"] == wanted
 
-    run_with_key(body, tmp_path)
+    run(body)
 
 
 def test_lines_are_shipped_one_by_one_if_the_agent_can_show_that() -> None:
