@@ -18,7 +18,7 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 
-from ropewalk.access import ANONYMOUS, verified_caller
+from ropewalk.access import ANONYMOUS, check_owner, verified_caller
 from ropewalk.core import checksum
 from ropewalk.errors import NotAccepted, RopewalkError
 from ropewalk.http import (
@@ -54,7 +54,6 @@ LINKED: Final = "ropewalk.media.linked"
 """The ASGI scope key that marks a request with a signed link."""
 
 _CHECKED: Final = "public, no-cache"
-_OWNER: Final = {"title": "title"}
 
 # The fast path for segments: a node that knows the title and has the file sends it without a task per request.
 #
@@ -197,7 +196,6 @@ class Playing:
                 group="playing",
                 errors=readable_problem,
                 needs="browse",
-                owner=_OWNER,
             ),
             Operation(
                 method="GET",
@@ -210,7 +208,6 @@ class Playing:
                 errors=readable_problem,
                 at_hand=self.at_hand.answer,
                 needs="browse",
-                owner=_OWNER,
             ),
             Operation(
                 method="OPTIONS",
@@ -225,6 +222,7 @@ class Playing:
 
     async def _lead(self, titles: Titles, http: Request) -> Response:
         title, query = http.path_params["title"], _query_of(http)
+        check_owner(verified_caller(http), "title", title)
         if self._outside is not None:
             await self._outside.begin(title, query)
         if await title_of(titles, title) is None:
@@ -233,8 +231,10 @@ class Playing:
 
     async def play(self, titles: Titles, http: Request) -> Response:
         """Respond with the file or page that the path parameters `title` and `path` name."""
-        response = await self._get(titles, http)
         caller = verified_caller(http)
+        if LINKED not in http.scope:
+            check_owner(caller, "title", http.path_params["title"])
+        response = await self._get(titles, http)
         if caller is not None and (caller.name != ANONYMOUS or LINKED in http.scope):
             lifetime = response.headers.get("cache-control", _CHECKED)
             response.headers["cache-control"] = lifetime.replace("public", "private")

@@ -25,12 +25,6 @@ STANDING_MS_MIN: Final = 180_000
 STANDING_MS_PER_M: Final = 1_000
 """A device is standing if its distance to the destination changes more slowly than this, which is below walking."""
 
-FOLLOWED_MAX: Final = 1_000
-"""The most open shipments of a device, with a stop and without one each. Further ones are refused.
-
-Each fix updates all that have no stop, which takes a few milliseconds at this limit.
-"""
-
 ERRORS_KEPT: Final = 200
 """How many past errors are retained per horizon class. That gives their deciles to within a few percent."""
 

@@ -41,7 +41,6 @@ from ropewalk.systems.logistics.arrivals.estimates import (
 from ropewalk.systems.logistics.arrivals.fleet import FleetRounds
 from ropewalk.systems.logistics.arrivals.limits import (
     CLOCK_ERROR_MS,
-    FOLLOWED_MAX,
     PROGRESS_M_MIN,
     STANDING_MS_MIN,
     STANDING_MS_PER_M,
@@ -54,7 +53,6 @@ from ropewalk.systems.logistics.arrivals.messages import (
     GetArrival,
     GetRecords,
     GetRound,
-    IsFull,
     ListOpen,
     Query,
     WithdrawArrival,
@@ -73,7 +71,8 @@ from ropewalk.systems.logistics.arrivals.state import (
     Writes,
 )
 from ropewalk.systems.logistics.distance import metres_between
-from ropewalk.systems.logistics.shipments.messages import DELETED, PLANNED, UNLOADED, Place, Shipment
+from ropewalk.systems.logistics.shipments.limits import FOLLOWED_MAX
+from ropewalk.systems.logistics.shipments.messages import DELETED, PLANNED, UNLOADED, IsFull, Place, Shipment
 from ropewalk.systems.logistics.tracks.messages import DEVICE_DELETED, FIXES, LATE_FIXES, Told
 
 VERSION: Final = 6

@@ -10,6 +10,7 @@ import msgspec
 
 from ropewalk.core import utc
 from ropewalk.systems.logistics.arrivals.estimates import Estimate
+from ropewalk.systems.logistics.shipments.messages import IsFull
 
 ARRIVAL: Final = "shipment.arrival"
 """The kind of event published when a shipment arrives. Its subject is the shipment."""
@@ -51,14 +52,6 @@ class GetRound(msgspec.Struct, frozen=True, tag=True):
     """List a device's open shipments that have a stop, in the order in which they are expected."""
 
     device: str
-
-
-class IsFull(msgspec.Struct, frozen=True, tag=True):
-    """Ask whether a device has too many other open shipments to take the shipment `id`."""
-
-    device: str
-    id: str
-    has_stop: bool
 
 
 Query = GetArrival | GetRecords | ListOpen | GetRound | IsFull

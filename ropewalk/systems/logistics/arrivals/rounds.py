@@ -16,7 +16,6 @@ from msgspec.structs import replace
 from ropewalk.systems.logistics.arrivals.estimates import Made
 from ropewalk.systems.logistics.arrivals.limits import (
     AHEAD_MS_MAX,
-    FOLLOWED_MAX,
     LEG_CLASSES_M,
     MS_PER_KM_DEFAULT,
     MS_PER_KM_MAX,
@@ -26,6 +25,7 @@ from ropewalk.systems.logistics.arrivals.limits import (
 from ropewalk.systems.logistics.arrivals.motion import Motion
 from ropewalk.systems.logistics.arrivals.paces import LegTotals, expected_paces
 from ropewalk.systems.logistics.distance import Cartesian, metres_apart
+from ropewalk.systems.logistics.shipments.limits import FOLLOWED_MAX
 
 _ORDER: Final = attrgetter("is_skipped", "stop", "point", "id")
 

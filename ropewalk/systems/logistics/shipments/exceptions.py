@@ -60,7 +60,7 @@ class Circumstances(msgspec.Struct, frozen=True, rename="camel"):
     def is_elsewhere(self) -> bool:
         """True if the event names a destination, and happened at another site."""
         listed = [each.destination for each in self.destination_list if PARTIES.word_of(each.type) == "location"]
-        places = {_site(each.id) for each in (self.biz_location, self.read_point) if each is not None}
+        places = [_site(each.id) for each in (self.biz_location, self.read_point) if each is not None]
         # Coordinates say nothing about the identifier of a site.
         sites = {each for each in places if not each.startswith("geo:")}
         return bool(listed and sites) and sites.isdisjoint(map(_site, listed))

@@ -48,3 +48,9 @@ NOTATIONS_MAX: Final = 100
 
 UPKEEP_ROWS: Final = 200
 """The items or shipments in one step of an upgrade or expiry, which takes some tens of milliseconds."""
+
+FOLLOWED_MAX: Final = 1_000
+"""The most open shipments of a device, with a stop and without one each. Further ones are refused.
+
+Each fix updates all that have no stop, which takes a few milliseconds at this limit.
+"""

@@ -142,6 +142,14 @@ class ListShipments(Paged, frozen=True, tag=True):
     """List shipments by id."""
 
 
+class IsFull(msgspec.Struct, frozen=True, tag=True):
+    """Ask `arrivals` whether a device has too many other open shipments to take the shipment `id`."""
+
+    device: str
+    id: str
+    has_stop: bool
+
+
 class ShipmentRow(msgspec.Struct, frozen=True):
     """A shipment with its id, and the number of its items."""
 

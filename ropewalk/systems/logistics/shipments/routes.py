@@ -17,13 +17,12 @@ from ropewalk import Stale
 from ropewalk.errors import RopewalkError
 from ropewalk.http import CallOptions, Endpoint, Problem, Router, bad_request, operation_of, operations_of
 from ropewalk.runtime import Node, Reply, ServiceHandle
-from ropewalk.systems.logistics.arrivals.limits import FOLLOWED_MAX
-from ropewalk.systems.logistics.arrivals.messages import IsFull
-from ropewalk.systems.logistics.shipments.limits import SHIPMENT_EPCS_MAX, STOP_MAX, TEXT_CHARS_MAX
+from ropewalk.systems.logistics.shipments.limits import FOLLOWED_MAX, SHIPMENT_EPCS_MAX, STOP_MAX, TEXT_CHARS_MAX
 from ropewalk.systems.logistics.shipments.messages import (
     DeleteShipment,
     GetShipment,
     GetStatus,
+    IsFull,
     ListShipments,
     Place,
     PutShipment,

@@ -242,7 +242,6 @@ async def test_a_token_is_deleted_with_its_saga(answer: str, monkeypatch: pytest
     async with client_of(commerce_with(kept_s=0)) as (client, node):
         await open_shop(client)
         path = f"{await begin(client, rose=1)}/complete"
-        completing = asyncio.create_task(client.post(path, json={"payment": {"instruments": [instrument]}}))
 
         async def tasks() -> list[dict[str, Any]]:
             return (await client.get("/saga-tasks")).json()["items"]
@@ -254,9 +253,10 @@ async def test_a_token_is_deleted_with_its_saga(answer: str, monkeypatch: pytest
             saved = {name: each.replicas[0].partition.machine.save() for name, each in node.colocated.items()}
             return [name for name, each in saved.items() if b"tok_4f9c" in b"".join(each.parts.values())]
 
-        for reply in (answer, "captured")[: 2 if answer == "authorised" else 1]:
-            [task] = await until(tasks)
-            assert holders()
-            await client.post(f"/sagas/{task['id']}/answer", json={"step": task["step"], "reply": reply})
-        await completing
+        async with asyncio.TaskGroup() as group:
+            group.create_task(client.post(path, json={"payment": {"instruments": [instrument]}}))
+            for reply in (answer, "captured")[: 2 if answer == "authorised" else 1]:
+                [task] = await until(tasks)
+                assert holders()
+                await client.post(f"/sagas/{task['id']}/answer", json={"step": task["step"], "reply": reply})
         await until(is_deleted)

@@ -11,11 +11,11 @@ from msgspec.msgpack import encode
 from msgspec.structs import replace
 
 from benchmarks.city_rounds import MORNING_MS, ArrivalsState, degrees, event_of, fixes_event
-from ropewalk.systems.logistics.arrivals.limits import FOLLOWED_MAX
 from ropewalk.systems.logistics.arrivals.machine import answer
 from ropewalk.systems.logistics.arrivals.messages import ARRIVAL, ETA, GetArrival, GetRound, ListOpen, WithdrawArrival
 from ropewalk.systems.logistics.arrivals.oracle import Oracle
 from ropewalk.systems.logistics.distance import cartesian, chord_metres, metres_apart
+from ropewalk.systems.logistics.shipments.limits import FOLLOWED_MAX
 from ropewalk.systems.logistics.shipments.messages import DELETED, PLANNED, Place, Shipment
 from ropewalk.systems.logistics.tracks.messages import DEVICE_DELETED, FIXES, LATE_FIXES, Fix
 

@@ -20,10 +20,10 @@ from ropewalk.events.subscriptions import heard_all
 from ropewalk.http.clients.client import connect
 from ropewalk.runtime.node import Node
 from ropewalk.systems.logistics.arrivals.estimates import Estimate, Made, Past, Point, estimate, learnt
-from ropewalk.systems.logistics.arrivals.limits import FOLLOWED_MAX
 from ropewalk.systems.logistics.arrivals.machine import _drive, _forward, apply
 from ropewalk.systems.logistics.arrivals.state import Followed, Trip, Value
 from ropewalk.systems.logistics.service import logistics_with
+from ropewalk.systems.logistics.shipments.limits import FOLLOWED_MAX
 from ropewalk.systems.logistics.shipments.messages import PLANNED, Place, Shipment
 from tests import patient_httpx as httpx
 from tests.runtime.served import client_of, problem

@@ -32,7 +32,7 @@ def test_messages_are_fixes_and_what_cannot_be_read_holds_up_nothing(tmp_path: P
             assert (await client.get("/position?device=owntracks/ada/car")).json()["time"] == "2023-11-14T22:13:21Z"
             assert len((await client.get("/track?device=owntracks/ada/phone")).json()["items"]) == 1
             assert [each["message"] for each in (await client.get("/set-aside")).json()["items"]] == ["nonsense"]
-            assert "can't be read" in str(findings(node, "mqtt"))
+            assert "are set aside" in str(findings(node, "mqtt"))
 
     with mosquitto(tmp_path) as server:
         device = Device(server.port)
