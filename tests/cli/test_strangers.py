@@ -249,7 +249,8 @@ def url() -> Iterator[str]:
 
 def test_every_command_that_asks_a_url_is_here() -> None:
     asking = {words for words, command in every_command() if "--url" in {each.opts[0] for each in command.params}}
-    # These only ask a node whose key they have, or begin with certificates.
+    # These need a node's local key, or begin with certificates.
+    asking -= {"console link", "console key"}
     asking -= {"console invite", "console remove", "console actions", "console users", "repair", "sites revoke"}
     assert {words for words in asking if not any(f"{each} ".startswith(f"{words} ") for each in COMMANDS)} == set()
 
