@@ -92,6 +92,11 @@ def sentence(text: object) -> str:
     return f"{str(text).removesuffix('.')}."
 
 
+def with_article(name: str) -> str:
+    """Return a class's name with the article that begins a sentence: `An Order`, `A User`."""
+    return f"{'An' if re.match('(?i)[aeio]|u[bdgmp]|un[^i]', name) else 'A'} {name}"
+
+
 def reason_of(error: Exception) -> str:
     """Return an error's text without its `[Errno N]` prefix."""
     return _NUMBER.sub("", str(error))

@@ -21,6 +21,7 @@ from ropewalk.app.database.transactions import queue
 from ropewalk.app.database.transactions.expired_rows import delete_step
 from ropewalk.app.database.transactions.transaction import Deferred, Transaction
 from ropewalk.app.errors import Refuse
+from ropewalk.errors import with_article
 
 EXPIRE: Final = "ropewalk.expire"
 
@@ -70,7 +71,8 @@ def update_timers(transaction: Transaction, table: StoredTable) -> None:
             queue.write_derived(transaction, timer.partition_key, timer.key, timer.value if key else b"")
         elif key:
             field = index.definition.fields[0][0]
-            detail = f"A {table.definition.name} expires at `{field}`, which needs a time zone ({transaction.line})."
+            name = table.definition.name
+            detail = f"{with_article(name)} expires at `{field}`, which needs a time zone ({transaction.line})."
             raise Refuse("invalid_row", f"{detail} Nothing was changed.", 422)
 
 

@@ -21,6 +21,7 @@ from ropewalk.app.database.store.schema import PREFIX_BYTES
 from ropewalk.app.database.transactions.expired_rows import evict, is_expired, referring_keys
 from ropewalk.app.database.transactions.transaction import Transaction, ready_index
 from ropewalk.app.errors import Refuse
+from ropewalk.errors import with_article
 
 
 class DeferringTransaction(Transaction):
@@ -96,7 +97,9 @@ def check_new_references(transaction: Transaction, table: StoredTable) -> None:
         if _is_missing(transaction, transaction.table(target), referenced_key(entry, key))
     ]
     if dangling:
-        raise Refuse("invalid_reference", f"A {table.definition.name} {describe_dangling(dangling[0])}.", 422)
+        raise Refuse(
+            "invalid_reference", f"{with_article(table.definition.name)} {describe_dangling(dangling[0])}.", 422
+        )
 
 
 def check_deleted_rows(transaction: Transaction, table: StoredTable) -> None:
@@ -106,7 +109,7 @@ def check_deleted_rows(transaction: Transaction, table: StoredTable) -> None:
     in_use = [each for key in deleted for each in table.definition.referrers if _has_entry(transaction, *each, key)]
     if in_use:
         child, index = in_use[0]
-        detail = f"A {child.name} still refers to this {table.definition.name} in `{_fields(index)}`."
+        detail = f"{with_article(child.name)} still refers to this {table.definition.name} in `{_fields(index)}`."
         raise Refuse("referenced", f"{detail} Delete or change it first.")
 
 
