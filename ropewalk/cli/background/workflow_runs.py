@@ -14,10 +14,11 @@ import msgspec
 from ropewalk.cli_toolkit.client import CommandClient, Denied, Json, Refusal, json_of, json_with
 from ropewalk.cli_toolkit.tables import moment
 from ropewalk.cli_toolkit.terminal import say
+from ropewalk.coordination.jobs.messages import Attempt
 from ropewalk.coordination.jobs.owners import WORKFLOW_QUEUES
 from ropewalk.coordination.workflows.messages import View, stored_id
 from ropewalk.coordination.workflows.state import RETRYING, State
-from ropewalk.coordination.workflows.timeline import RUN_STATES, FailedAttempt, steps_of
+from ropewalk.coordination.workflows.timeline import RUN_STATES, steps_of
 
 STATES: Final = (*RUN_STATES, RETRYING)
 """The values of `--state` that select runs."""
@@ -54,11 +55,7 @@ def show(view: View, find_job: Callable[[str], Json | None], *, as_json: bool) -
     for step in steps:
         if step.job and (job := find_job(step.job)):
             step.state = job["state"] if step.ended_ns is None else step.state
-            step.failures = [
-                FailedAttempt(each["number"], each.get("ended_ns") or each["began_ns"], each["error"])
-                for each in job["attempts"]
-                if each["error"]
-            ]
+            step.add_attempts(msgspec.convert(job["attempts"], list[Attempt]))
     if as_json:
         more = {"parent": view.parent, "waits_for": view.waits_for, "steps": steps, "earlier": view.earlier}
         more["number"] = view.number
@@ -78,7 +75,7 @@ def show(view: View, find_job: Callable[[str], Json | None], *, as_json: bool) -
         doer = f" (job {step.job})" if step.job else f" (child {step.child})" if step.child else ""
         say(f"step {step.name}, {moment(step.began_ns)}: {step.state}{doer} {step.error}".rstrip())
         for failure in step.failures:
-            say(f"    attempt {failure.number}, {moment(failure.time_ns)}: failed")
+            say(f"    {failure.label}, {moment(failure.time_ns)}: failed")
             for line in failure.error.splitlines():
                 say(f"        {line}")
 

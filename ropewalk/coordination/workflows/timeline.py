@@ -4,11 +4,13 @@ Pure:       no I/O, clock or randomness.
 Checked by: tests/console/test_runs.py
 """
 
+import re
 from collections.abc import Iterable, Mapping
 from typing import Final
 
 import msgspec
 
+from ropewalk.coordination.jobs.messages import Attempt, AttemptOutcome
 from ropewalk.coordination.workflows.messages import Happened
 from ropewalk.coordination.workflows.state import State, What
 
@@ -38,13 +40,27 @@ _ENDS: Final = (
 )
 _UNDOS: Final = (What.UNDO_ENQUEUED, What.UNDO_FAILED, What.UNDONE)
 
+_TRIES_USED: Final = re.compile(r"Failed ([0-9]+) times: ")
+"""Begins the reason of an entry for a step's last try. Stored journals have no other mark or count of it."""
+
 
 class FailedAttempt(msgspec.Struct, frozen=True):
-    """An attempt of a step that failed at `time_ns`."""
+    """An attempt of a step that failed at `time_ns`.
+
+    A retry of the run replaces a step's job. Then only its last error is kept, which stands for `count` attempts.
+    """
 
     number: int
     time_ns: int
     error: str
+    count: int = 1
+
+    @property
+    def label(self) -> str:
+        """Its name in a sentence: `attempt 3`, or `attempts 1 to 3`."""
+        if self.count == 1:
+            return f"attempt {self.number}"
+        return f"attempts {self.number - self.count + 1} to {self.number}"
 
 
 class TimedStep(msgspec.Struct):
@@ -65,11 +81,26 @@ class TimedStep(msgspec.Struct):
     child: str = ""
     failures: list[FailedAttempt] = []
 
+    @property
+    def failure_count(self) -> int:
+        """The number of its failed attempts."""
+        return sum(each.count for each in self.failures)
+
+    def add_attempts(self, attempts: Iterable[Attempt]) -> None:
+        """Add the failed attempts of its present job. A refusal is a result, and no failure."""
+        earlier = self.failure_count
+        self.failures += [
+            FailedAttempt(earlier + each.number, each.ended_ns or each.began_ns, each.error)
+            for each in attempts
+            if each.error and each.outcome is not AttemptOutcome.REJECTED
+        ]
+
 
 def steps_of(journal: Iterable[Happened]) -> list[TimedStep]:
     """Return the steps of a journal (oldest entry first), in the order of their beginnings."""
     steps: dict[tuple[str, bool], TimedStep] = {}
     signals: list[TimedStep] = []
+    failed_jobs: dict[str, Happened] = {}
     previous_ns = 0
     for entry in journal:
         what, time_ns = entry.what, entry.time_ns
@@ -80,11 +111,20 @@ def steps_of(journal: Iterable[Happened]) -> list[TimedStep]:
             continue
         name = f"undo {entry.step}" if what in _UNDOS else entry.step
         step = steps.setdefault((entry.step, what in _UNDOS), TimedStep(name, began_ns, what not in _BEGINNINGS))
-        if what in (What.ATTEMPT_FAILED, What.UNDO_FAILED, What.GAVE_UP) and not (step.job or step.child):
+        has_failed = what in (What.ATTEMPT_FAILED, What.UNDO_FAILED)
+        # A cancellation gives a step up too, without another attempt.
+        is_last_try = what is What.GAVE_UP and not (step.job or step.child) and _TRIES_USED.match(entry.why)
+        if has_failed and step.job:
+            failed_jobs[name] = entry
+        elif is_last_try or (has_failed and not step.child):
             step.failures.append(FailedAttempt(len(step.failures) + 1, time_ns, entry.why))
+        elif what in (What.ENQUEUED, What.UNDO_ENQUEUED) and (replaced := failed_jobs.pop(name, None)):
+            tries = _TRIES_USED.match(replaced.why)
+            count, error = (int(tries[1]), replaced.why[tries.end() :]) if tries else (1, replaced.why)
+            step.failures.append(FailedAttempt(step.failure_count + count, replaced.time_ns, error, count))
         if what in _ENDS:
             step.state, step.ended_ns, step.result = what.replace("_", " "), time_ns, entry.value
-            step.error, step.who = "" if what is What.GAVE_UP and step.failures else entry.why, entry.who
+            step.error, step.who = "" if is_last_try else entry.why, entry.who
         elif step.ended_ns is None:
             step.state = _BEGINNINGS.get(what, "failing")
         if what in (What.ENQUEUED, What.UNDO_ENQUEUED):
