@@ -102,19 +102,18 @@ def key(*, url: str, as_json: bool) -> None:
 @click.option(
     "--role",
     type=click.Choice([each.value for each in Role]),
-    default=Role.VIEWER.value,
-    show_default=True,
-    help="Viewers look, operators also act, admins also invite.",
+    help="Viewers look, operators also act, admins also invite. "
+    "A user keeps their role by default, and a new one is a viewer.",
 )
 @_signed
 @client_options
-def invite(*, name: str, role: str, who: str, url: str, as_json: bool) -> None:
+def invite(*, name: str, role: str | None, who: str, url: str, as_json: bool) -> None:
     """Print a link that signs NAME in, or change the role of NAME.
 
-    The link works once, within 10 minutes.
+    The link works once, within 10 minutes. A lower role applies at once, and a higher one when the link is used.
     """
     with open_admin_client(url, who) as client:
-        found = client.post("/console/users", {"name": name, "role": role}, json_with(link=str))
+        found = client.post("/console/users", {"name": name, "role": role or ""}, json_with(link=str))
     if as_json:
         print_json(found)
         return

@@ -11,8 +11,9 @@ from ropewalk.console.actions import own_of, refused
 from ropewalk.console.layout import Section, Shown, heading
 from ropewalk.console.machine import NOT_SIGNED_IN
 from ropewalk.console.markup import el, joined, link
-from ropewalk.console.messages import Invite, Refused, Remove, Role, SignIn, SignOut
+from ropewalk.console.messages import Invite, ListUsers, Refused, Remove, Role, SignIn, SignOut, User
 from ropewalk.console.pages.request import Asked, Desk
+from ropewalk.http.companions import ask_as
 from ropewalk.http.problems import bad_request
 
 
@@ -25,9 +26,15 @@ class Invited(NamedTuple):
 
 
 async def invite(desk: Desk, asked: Asked, form: Mapping[str, str]) -> Invited:
-    """Invite a user. Raises Problem if the caller is not an admin, or the name or role is invalid."""
+    """Invite a user. Without a role, a user keeps theirs, and a new one is a viewer.
+
+    Raises Problem if the caller is not an admin, or the name or role is invalid.
+    """
     _check_known(asked)
     name, role = form.get("name", "").strip(), form.get("role", "")
+    if not role:
+        users = await ask_as(own_of(desk), ListUsers(), list[User])
+        role = next((each.role for each in users if each.name == name), Role.VIEWER)
     if role not in [*Role]:
         raise bad_request(f"Invalid role {role!r}. Use {', '.join(Role)}.")
     invited = Invited(name, Role(role), new_token())
@@ -60,7 +67,7 @@ async def sign_out(desk: Desk, asked: Asked) -> None:
 
 def page_with(invited: Invited, address: str) -> Shown:
     """Return the page that shows an invitation link. The link is shown only once."""
-    lead = "It signs in once, within 10 minutes. It is not shown again."
+    lead = f"It signs in once, as {invited.role}, within 10 minutes. It is not shown again."
     back = el("p", el("a", "Back to the users", href=link("users")))
     body = joined([heading(f"Send this link to {invited.name}", lead=lead), el("p", el("code", address)), back])
     return Shown("Users", {}, [Section("link", body, "whole")], "users", is_live=False)

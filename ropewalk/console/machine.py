@@ -26,12 +26,23 @@ from ropewalk.console.limits import (
 from ropewalk.console.messages import Action, Done, Refused, User, Value
 from ropewalk.core.keyed import Applied, Entry
 
+PROMOTIONS_NEED_THEIR_LINK: Final = 2
+"""Since this version, a higher role applies when its link is used."""
+
+AN_ADMIN_REMAINS: Final = 2
+"""Since this version, the only admin who is signed in can't demote or remove themselves."""
+
+VERSION: Final = 2
+
 _S: Final = 10**9
 _NUMBERS: Final = "numbers"
 _SEEN: Final = "seen"
 
 NOT_SIGNED_IN: Final = Refused("not_signed_in", "Sign in first. Ask an admin for an invitation.")
 NO_ADMIN: Final = Refused("may_not", "Only admins can invite and remove users.")
+LAST_ADMIN: Final = Refused(
+    "last_admin", "You are the only admin who is signed in. Invite another admin, and let them sign in first."
+)
 MAY_NOT: Final = Refused(
     "may_not", "Viewers can look, but not change anything. Ask an admin to make you an operator."
 )
@@ -41,13 +52,13 @@ def apply(state: Mapping[str, Value], entry: Entry[messages.Command]) -> Applied
     """Apply one command to the console's state."""
     match entry.command:
         case messages.Invite() as command:
-            return _invite(state, command, now_ns=entry.time_ns)
+            return _invite(state, command, now_ns=entry.time_ns, version=entry.version)
         case messages.SignIn() as command:
             return _sign_in(state, command, now_ns=entry.time_ns)
         case messages.SignOut(session):
             return _sign_out(state, session)
         case messages.Remove() as command:
-            return _remove(state, command, now_ns=entry.time_ns)
+            return _remove(state, command, now_ns=entry.time_ns, version=entry.version)
         case messages.Begin() as command:
             return _begin(state, command, now_ns=entry.time_ns)
         case messages.End(key, result, has_failed):
@@ -83,7 +94,7 @@ def answer(state: Mapping[str, Value], query: messages.Query) -> object:
             return state.get(_SEEN, messages.Seen())
 
 
-def _invite(state: Mapping[str, Value], command: messages.Invite, *, now_ns: int) -> Applied[Value]:
+def _invite(state: Mapping[str, Value], command: messages.Invite, *, now_ns: int, version: int) -> Applied[Value]:
     name = command.name
     by = _admin(state, command, now_ns=now_ns)
     if isinstance(by, Refused):
@@ -95,21 +106,35 @@ def _invite(state: Mapping[str, Value], command: messages.Invite, *, now_ns: int
     known = _user(state, name)
     if known is None and len(users) >= USERS_MAX:
         return Applied(Refused("full", f"There are {USERS_MAX} users already. Remove one first."))
-    # Those that nobody used in time.
-    over = [key for key, each in state.items() if isinstance(each, messages.Invitation) and each.until_ns <= now_ns]
-    user = msgspec.structs.replace(known or User(name, command.role, by, now_ns), role=command.role, invited_by=by)
-    invitation = messages.Invitation(name, now_ns + INVITATION_S * _S)
-    action = Action(0, now_ns, by, "invite", name, "", result=f"{name} was invited as {command.role}.")
+    is_demotion = known is not None and known.role.outranks(command.role)
+    if is_demotion and version >= AN_ADMIN_REMAINS and _is_last_admin(state, command, now_ns=now_ns):
+        return Applied(LAST_ADMIN)
+    invitations = {key: each for key, each in state.items() if isinstance(each, messages.Invitation)}
+    over = [key for key, each in invitations.items() if each.until_ns <= now_ns]
+    role, promotion, result = command.role, None, f"{name} was invited as {command.role}."
+    if known is not None and version >= PROMOTIONS_NEED_THEIR_LINK:
+        # The newest link decides the role.
+        over += [key for key, each in invitations.items() if each.name == name and each.promotion]
+        if role.outranks(known.role):
+            role, promotion = known.role, role
+            result = f"{name} got a link whose use changes the role from {role} to {promotion}."
+        elif is_demotion:
+            result = f"{name} got a link, and the role has changed from {known.role} to {role}."
+    user = msgspec.structs.replace(known or User(name, role, by, now_ns), role=role, invited_by=by)
+    invitation = messages.Invitation(name, now_ns + INVITATION_S * _S, promotion)
+    action = Action(0, now_ns, by, "invite", name, "", result=result)
     writes: dict[str, Value | None] = {**dict.fromkeys(over), **_noted(state, action)}
     return Applied(Done(), {**writes, f"user:{name}": user, f"invitation:{command.invitation}": invitation})
 
 
-def _remove(state: Mapping[str, Value], command: messages.Remove, *, now_ns: int) -> Applied[Value]:
+def _remove(state: Mapping[str, Value], command: messages.Remove, *, now_ns: int, version: int) -> Applied[Value]:
     by, user = _admin(state, command, now_ns=now_ns), _user(state, command.name)
     if isinstance(by, Refused):
         return Applied(by)
     if user is None:
         return Applied(Refused("unknown_user", f"There is no user {command.name!r}."))
+    if version >= AN_ADMIN_REMAINS and _is_last_admin(state, command, now_ns=now_ns):
+        return Applied(LAST_ADMIN)
     links = [key for key, each in state.items() if isinstance(each, messages.Invitation) and each.name == user.name]
     writes = dict.fromkeys([f"user:{user.name}", *links, *map(_session_key, user.sessions)])
     result = f"{user.name} was removed, and is signed out everywhere."
@@ -126,6 +151,16 @@ def _admin(state: Mapping[str, Value], command: messages.Invite | messages.Remov
     return (command.by or visitor.name) if visitor.role is messages.Role.ADMIN else NO_ADMIN
 
 
+def _is_last_admin(state: Mapping[str, Value], command: messages.Invite | messages.Remove, *, now_ns: int) -> bool:
+    """Return True if a command is about its own sender, and no other admin is signed in."""
+    visitor = _visitor(state, command.session, now_ns=now_ns)
+    if visitor is None or visitor.name != command.name:
+        return False
+    admins = [each for each in state.values() if isinstance(each, User) and each.role is messages.Role.ADMIN]
+    sessions = [session for each in admins if each.name != visitor.name for session in each.sessions]
+    return not any(_visitor(state, each, now_ns=now_ns) for each in sessions)
+
+
 def _sign_in(state: Mapping[str, Value], command: messages.SignIn, *, now_ns: int) -> Applied[Value]:
     key = f"invitation:{command.invitation}"
     invitation = state.get(key)
@@ -138,6 +173,7 @@ def _sign_in(state: Mapping[str, Value], command: messages.SignIn, *, now_ns: in
             Refused("expired", f"This link was valid for {INVITATION_S // 60} minutes. Ask for a new one."),
             {key: None},
         )
+    user = msgspec.structs.replace(user, role=invitation.promotion or user.role)
     sessions = (*user.sessions, command.session)
     ended, kept = sessions[:-SESSIONS_MAX], sessions[-SESSIONS_MAX:]
     writes: dict[str, Value | None] = dict.fromkeys(map(_session_key, ended))

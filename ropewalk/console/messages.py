@@ -26,6 +26,10 @@ class Role(StrEnum):
         """True if this role may perform operator actions."""
         return self is not Role.VIEWER
 
+    def outranks(self, other: "Role") -> bool:
+        """Return True if this role may do more than another."""
+        return [*Role].index(self) > [*Role].index(other)
+
 
 # What is kept.
 
@@ -41,11 +45,12 @@ class User(msgspec.Struct, frozen=True, tag=True):
     sessions: tuple[str, ...] = ()
 
 
-class Invitation(msgspec.Struct, frozen=True, tag=True):
-    """A single-use sign-in link: the invited user's name, and the expiry time."""
+class Invitation(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
+    """A single-use sign-in link: the invited user's name, the expiry time, and a higher role that its use grants."""
 
     name: str
     until_ns: int
+    promotion: Role | None = None
 
 
 class Session(msgspec.Struct, frozen=True, tag=True):
@@ -126,7 +131,7 @@ Value = User | Invitation | Session | Action | Change | Seen | Numbers | Key
 
 
 class Invite(msgspec.Struct, frozen=True, tag=True):
-    """Invite a user to sign in with a link, or change an existing user's role.
+    """Invite a user to sign in with a link. A lower role applies at once, and a higher one when the link is used.
 
     `session` is the inviting admin's session. `by` names a caller who used the node's local key, or is verified.
     """

@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Final
 
-from ropewalk.console.machine import answer, apply
+from ropewalk.console.machine import VERSION, answer, apply
 from ropewalk.console.messages import Command, Query, Reply, Value
 from ropewalk.errors import RopewalkError
 from ropewalk.runtime.node import Node
@@ -27,7 +27,7 @@ NAME: Final = "ropewalk-console"
 FOLDER: Final = ".console"
 
 CONSOLE: Final = Service.keyed(
-    NAME, commands=Command, value=Value, reply=Reply, queries=Query, apply=apply, answer=answer
+    NAME, commands=Command, value=Value, reply=Reply, queries=Query, apply=apply, answer=answer, version=VERSION
 )
 
 

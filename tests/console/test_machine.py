@@ -1,9 +1,10 @@
 """The console's own log: who may sign in, and what is noted of each action."""
 
+import msgspec
 import pytest
 
 from ropewalk.console.limits import ACTIONS_KEPT, CHANGES_KEPT, INVITATION_S, SESSION_S, SESSIONS_MAX
-from ropewalk.console.machine import answer, apply
+from ropewalk.console.machine import VERSION, answer, apply
 from ropewalk.console.messages import (
     Action,
     Begin,
@@ -13,6 +14,7 @@ from ropewalk.console.messages import (
     End,
     GetAction,
     GetVisitor,
+    Invitation,
     Invite,
     ListActions,
     ListChanges,
@@ -40,9 +42,10 @@ class Log:
     def __init__(self) -> None:
         self.state: dict[str, Value] = {}
         self.now_s = 1_000
+        self.version = VERSION
 
     def tell(self, command: Command) -> Reply:
-        applied = apply(self.state, Entry(command, self.now_s * S, Position(1)))
+        applied = apply(self.state, Entry(command, self.now_s * S, Position(1), version=self.version))
         for key, value in applied.writes.items():
             if value is None:
                 self.state.pop(key, None)
@@ -115,14 +118,63 @@ def test_only_admins_see_to_users(log: Log, role: Role) -> None:
     assert log.visitor("s1") == Visitor("eve", role)
 
 
-def test_an_invitation_changes_the_role_of_a_user_at_once(log: Log) -> None:
+def test_an_invitation_lowers_the_role_of_a_user_at_once(log: Log) -> None:
     log.sign_in("ada", Role.ADMIN, "s1")
     log.sign_in("eve", Role.ADMIN, "s2")
     log.tell(Invite("x", "eve", Role.VIEWER, session="s1"))
     assert log.visitor("s2") == Visitor("eve", Role.VIEWER)
     assert log.ask(ListActions(limit=1)) == [
-        Action(3, log.now_s * S, "ada", "invite", "eve", "", "eve was invited as viewer.")
+        Action(
+            3,
+            log.now_s * S,
+            "ada",
+            "invite",
+            "eve",
+            "",
+            "eve got a link, and the role has changed from admin to viewer.",
+        )
     ]
+
+
+def test_a_higher_role_applies_when_its_link_is_used_unless_a_newer_link_has_another(log: Log) -> None:
+    log.sign_in("eve", Role.VIEWER, "s1")
+    log.tell(Invite("mistake", "eve", Role.ADMIN, "root"))
+    log.tell(Invite("meant", "eve", Role.OPERATOR, "root"))
+    assert reason(log.tell(SignIn("mistake", "s2"))) == "unknown_invitation"
+    assert log.visitor("s1") == Visitor("eve", Role.VIEWER)
+    assert log.tell(SignIn("meant", "s2")) == log.visitor("s1") == Visitor("eve", Role.OPERATOR)
+
+
+@pytest.mark.parametrize("leave", [Invite("x", "ada", Role.OPERATOR, session="s1"), Remove("ada", session="s1")])
+def test_an_admin_steps_down_only_if_another_is_signed_in(log: Log, leave: Command) -> None:
+    log.sign_in("ada", Role.ADMIN, "s1")
+    log.tell(Invite("link", "bob", Role.ADMIN, session="s1"))
+    assert reason(log.tell(leave)) == "last_admin"
+    log.tell(SignIn("link", "s2"))
+    log.tell(leave)
+    assert log.visitor("s1") != Visitor("ada", Role.ADMIN)
+
+
+def test_records_of_version_1_change_any_role_at_once(log: Log) -> None:
+    log.version = 1
+    log.sign_in("ada", Role.VIEWER, "s1")
+    log.tell(Invite("x", "ada", Role.ADMIN, "root"))
+    assert log.visitor("s1") == Visitor("ada", Role.ADMIN)
+    log.tell(Remove("ada", session="s1"))
+    assert log.visitor("s1") is None
+
+
+@pytest.mark.parametrize(
+    ("stored", "promotion"),
+    [
+        (b"\x83\xa4type\xaaInvitation\xa4name\xa3ada\xa8until_ns\x07", None),
+        (b"\x84\xa4type\xaaInvitation\xa4name\xa3ada\xa8until_ns\x07\xa9promotion\xa5admin", Role.ADMIN),
+    ],
+    ids=["version 1", "version 2"],
+)
+def test_stored_invitations_keep_their_bytes(stored: bytes, promotion: Role | None) -> None:
+    assert msgspec.msgpack.decode(stored, type=Value) == Invitation("ada", 7, promotion)
+    assert msgspec.msgpack.encode(Invitation("ada", 7, promotion)) == stored
 
 
 @pytest.mark.parametrize("name", ["", " ada", "a/b", "a\n", "x" * 65])
