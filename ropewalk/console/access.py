@@ -96,7 +96,7 @@ class Access:
         """
         self._check_origin(request)
         if (caller := verified_caller(request)) is not None:
-            return self._entered_as(caller, request)
+            return self.entered_as(caller, request)
         has_key = has_local_key(request)
         if has_key and (who := header(request, b"ropewalk-who")):
             return Entered(None, by=unquote(who)[:NAME_CHARS_MAX])
@@ -119,7 +119,8 @@ class Access:
             return ""
         return self._set_cookie(request, _key_cookie(request), key, SESSION_S)
 
-    def _entered_as(self, caller: Caller, request: Request) -> Entered:
+    def entered_as(self, caller: Caller, request: Request) -> Entered:
+        """Return the identity of a caller whom access control has verified."""
         if caller.name == ANONYMOUS:
             return Entered(None, caller=caller)
         role = Role.ADMIN if caller.may("admin") else Role.OPERATOR if caller.may("operate") else Role.VIEWER

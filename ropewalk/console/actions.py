@@ -22,8 +22,18 @@ from ropewalk.console.limits import WHY_CHARS_MAX
 from ropewalk.console.machine import MAY_NOT, NOT_SIGNED_IN
 from ropewalk.console.markup import ROOT, Child, el, link
 from ropewalk.console.masking import masked_text
-from ropewalk.console.messages import MAY_HAVE_BEEN_DONE, Action, Begin, BeginAs, Begun, End, ListActions, Refused
-from ropewalk.console.pages.request import Asked, Desk
+from ropewalk.console.messages import (
+    MAY_HAVE_BEEN_DONE,
+    Action,
+    Begin,
+    BeginAs,
+    Begun,
+    End,
+    ListActions,
+    Refused,
+    Visitor,
+)
+from ropewalk.console.pages.request import Asked, Desk, refusal_notice
 from ropewalk.coordination.jobs import routes as jobs
 from ropewalk.coordination.jobs.messages import GetJob, JobView
 from ropewalk.coordination.jobs.owners import WORKFLOW_QUEUES
@@ -94,6 +104,8 @@ class Act(msgspec.Struct, frozen=True):
     subject: str
     names_rivals: bool = True
     """Whether a refusal mentions an earlier action on the same subject as its likely cause."""
+    precise_question: Callable[[Desk, Fields], Awaitable[str]] | None = None
+    """Looks the target up, and returns the question with its name or number. It is empty if the target is gone."""
 
 
 async def _retry(doing: Doing) -> str:
@@ -272,9 +284,23 @@ def _for_runs(question: str, what: What, *names: str, state: State = State.STUCK
     if what is What.CANCELLED:
         button, effect = "Cancel all", "The steps of each are undone. This can't be taken back."
     change = partial(_change_runs, what, state)
+    counted = partial(_stuck_runs_question, what) if state is State.STUCK else None
+    names = ("service", "workflow", *names)
     return Act(
-        question, effect, button, ("service", "workflow", *names), _workflow_page, change, "runs of {workflow}"
+        question, effect, button, names, _workflow_page, change, "runs of {workflow}", precise_question=counted
     )
+
+
+async def _stuck_runs_question(what: What, desk: Desk, fields: Fields) -> str:
+    desk.sources.reads.forget()
+    workflow, step = fields["workflow"], fields.get("step")
+    for group in await desk.sources.group_runs():
+        if (group.service, group.oldest.workflow) != (fields["service"], workflow):
+            continue
+        if count := group.by_step.get(step, 0) if step else group.count:
+            runs = f"{'at least ' * group.has_more}{pluralize(count, 'stuck run')} of {workflow}"
+            return f"{'Cancel' if what is What.CANCELLED else 'Retry'} {runs}{f' at {step}' if step else ''}?"
+    return ""
 
 
 ACTS: Final[Mapping[str, Act]] = {
@@ -402,7 +428,17 @@ async def show(desk: Desk, asked: Asked) -> Shown:
         return _told(act.question.format(**fields), NOT_SIGNED_IN.detail, link("sign-in"), "Sign in")
     if not visitor.role.may_act:
         return _told(act.question.format(**fields), MAY_NOT.detail, act.page(fields), "Back")
-    return confirmation(act, fields, to=link("act", what), who=asked.entered.by or visitor.name)
+    return await _form(desk, asked, what, act, fields)
+
+
+async def _form(desk: Desk, asked: Asked, what: str, act: Act, fields: Fields, notice: Child = None) -> Shown:
+    if act.precise_question is not None and (question := await act.precise_question(desk, fields)):
+        act, fields = (
+            msgspec.structs.replace(act, question="{question}"),
+            {**fields, "question": masked_text(question)},
+        )
+    who = asked.entered.by or cast(Visitor, asked.entered.visitor).name
+    return confirmation(act, fields, to=link("act", what), who=who, inputs=notice)
 
 
 def confirmation(act: Act, fields: Fields, *, to: str, who: str, inputs: Child = None, why: str = "") -> Shown:
@@ -422,6 +458,7 @@ def confirmation(act: Act, fields: Fields, *, to: str, who: str, inputs: Child =
             name="why",
             value=why or None,
             required=True,
+            pattern=r".*\S.*",
             maxlength=WHY_CHARS_MAX,
             autocomplete="off",
         ),
@@ -439,13 +476,20 @@ def confirmation(act: Act, fields: Fields, *, to: str, who: str, inputs: Child =
     return Shown(act.button, {"question": act.question.format(**fields)}, [Section("form", form)], is_live=False)
 
 
-async def do(desk: Desk, asked: Asked, form: Fields) -> str:
-    """Perform an action, and return the URL of the page that shows its result.
+async def do(desk: Desk, asked: Asked, form: Fields) -> str | Shown:
+    """Perform an action, and return the URL of the page that shows its result. Without a reason, return its form.
 
-    Raises Problem if it is refused before anything is recorded, as when the user lacks permission or gives no reason.
+    Raises Problem if it is refused before anything is recorded, as when the user lacks permission.
     """
     what = asked.one("action")
-    return await perform(desk, asked, form, what, *_act(desk, what, form))
+    act, fields = _act(desk, what, form)
+    try:
+        return await perform(desk, asked, form, what, act, fields)
+    except Problem as problem:
+        if problem.name != "bad_why":
+            raise
+        page = await _form(desk, asked, what, act, fields, refusal_notice(str(problem)))
+        return msgspec.structs.replace(page, status=problem.status)
 
 
 async def perform(desk: Desk, asked: Asked, form: Fields, what: str, act: Act, fields: Fields) -> str:
@@ -533,6 +577,7 @@ def refused(why: Refused) -> Problem:
         "may_not": HTTPStatus.FORBIDDEN,
         "unknown_user": HTTPStatus.NOT_FOUND,
         "key_used": HTTPStatus.CONFLICT,
+        "last_admin": HTTPStatus.CONFLICT,
         "unknown_invitation": HTTPStatus.GONE,
         "expired": HTTPStatus.GONE,
     }

@@ -13,13 +13,12 @@ from typing import Final
 import msgspec
 
 from ropewalk.console.cluster import BEHIND_RECORDS, Picture, listed
-from ropewalk.console.discovery import LONG_TIMES, HoldingsOf, JobsOf, RunOf, SagaOf
+from ropewalk.console.discovery import LONG_TIMES, HoldingsOf, JobsOf, SagaOf
 from ropewalk.console.formatting import lasting, number, pluralize, since
-from ropewalk.console.limits import ROWS_PAGE
 from ropewalk.console.markup import link
 from ropewalk.console.masking import masked_text
+from ropewalk.console.run_scans import RunGroup
 from ropewalk.coordination.jobs.owners import WORKFLOW_QUEUES
-from ropewalk.coordination.workflows.messages import Listed
 from ropewalk.core.attention import distinct_entries
 from ropewalk.core.limits import OUTBOX_MESSAGES_MAX
 from ropewalk.observability.attention import NOTICE_KINDS
@@ -53,20 +52,12 @@ class Facts(msgspec.Struct, frozen=True, dict=True):
     picture: Picture
     stuck: Sequence[SagaOf] = ()
     long_locks: Sequence[HoldingsOf] = ()
-    stuck_runs: Sequence[RunOf] = ()
+    stuck_runs: Sequence[RunGroup] = ()
     failing: "Sequence[Need]" = ()
     failed_timers: "Sequence[TimerAlert]" = ()
     failed_jobs: Sequence[JobsOf] = ()
     retrying_jobs: Sequence[JobsOf] = ()
-    retrying_runs: Sequence[RunOf] = ()
-
-    @property
-    def stuck_by_workflow(self) -> dict[tuple[str, str], list[Listed]]:
-        """The stuck runs by service and workflow, in the order in which they got stuck."""
-        groups: dict[tuple[str, str], list[Listed]] = {}
-        for each in sorted(self.stuck_runs, key=lambda each: each.summary.since_ns):
-            groups.setdefault((each.service, each.summary.workflow), []).append(each.summary)
-        return groups
+    retrying_runs: Sequence[RunGroup] = ()
 
     @cached_property
     def needs(self) -> "dict[Rule, list[Need]]":
@@ -164,17 +155,16 @@ def _failing(facts: Facts) -> Iterator[Need]:
 
 
 def _stuck_runs(facts: Facts) -> Iterator[Need]:
-    for (service, workflow), runs in facts.stuck_by_workflow.items():
-        run = runs[0]
+    for group in facts.stuck_runs:
+        service, run, workflow = group.service, group.oldest, group.oldest.workflow
         means = f"{run.stuck.rstrip('.')}. Stuck for {since(run.since_ns, facts.picture.time_ns)}."
-        if len(runs) == 1:
+        if group.count == 1 and not group.has_more:
             acts = [("Retry…", link("act", "retry-workflow", service=service, run=run.id))]
             yield Need(f"Workflow {run.id} is stuck", means, link("jobs", service=service, run=run.id), True, acts)
         else:
-            title = f"{len(runs)}{' or more' * (len(facts.stuck_runs) == ROWS_PAGE)} runs of {workflow} are stuck"
             where = link("jobs", service=service, queue=f"{WORKFLOW_QUEUES}{workflow}", state="stuck")
             acts = [("Retry all…", retry_runs_link(service, workflow))]
-            yield Need(title, f"{run.id}: {means}", where, True, acts)
+            yield Need(f"{group.counted} are stuck", f"{run.id}: {means}", where, True, acts)
 
 
 def retry_runs_link(service: str, workflow: str) -> str:
@@ -229,25 +219,21 @@ def _retrying_jobs(facts: Facts) -> Iterator[Need]:
 
 
 def _counted(group: JobsOf) -> str:
-    return f"{len(group.jobs)}{' or more' * group.has_more} jobs of {group.jobs[0].queue}"
+    return f"{number(len(group.jobs))}{' or more' * group.has_more} jobs of {group.jobs[0].queue}"
 
 
 def _retrying_runs(facts: Facts) -> Iterator[Need]:
-    groups: dict[tuple[str, str], list[Listed]] = {}
-    for each in facts.retrying_runs:
-        groups.setdefault((each.service, each.summary.workflow), []).append(each.summary)
-    for (service, workflow), runs in groups.items():
-        run = runs[-1]
+    for group in facts.retrying_runs:
+        service, run, workflow = group.service, group.oldest, group.oldest.workflow
         means = f"The step {run.retrying_step} has failed, and will try again."
-        if len(runs) == 1:
+        if group.count == 1 and not group.has_more:
             acts = [("Retry now…", link("act", "retry-workflow-now", service=service, run=run.id))]
             yield Need(f"Workflow {run.id} is retrying", means, link("jobs", service=service, run=run.id), acts=acts)
         else:
             queue = f"{WORKFLOW_QUEUES}{workflow}"
-            count = f"{len(runs)}{' or more' * (len(facts.retrying_runs) == ROWS_PAGE)}"
             where = link("jobs", service=service, queue=queue, state="retrying")
             acts = [("Retry all now…", retry_now_link(service, queue))]
-            yield Need(f"{count} runs of {workflow} are retrying", f"{run.id}: {means}", where, acts=acts)
+            yield Need(f"{group.counted} are retrying", f"{run.id}: {means}", where, acts=acts)
 
 
 def _long_locks(facts: Facts) -> Iterator[Need]:

@@ -31,11 +31,11 @@ from ropewalk.console.backup import export_console
 from ropewalk.console.discovery import Sources
 from ropewalk.console.formatting import hours
 from ropewalk.console.layout import PLACES, POLICY, Around, Section, Shown, framed, heading, menu
-from ropewalk.console.limits import FORM_BYTES_MAX, QUERY_CHARS_MAX, REPAIR_FORM_BYTES_MAX
+from ropewalk.console.limits import FORM_BYTES_MAX, QUERY_CHARS_MAX, REPAIR_FORM_BYTES_MAX, WHY_CHARS_MAX
 from ropewalk.console.live_updates import Rendered, Streams
 from ropewalk.console.machine import NOT_SIGNED_IN
-from ropewalk.console.markup import ROOT, el, joined, link, with_prefix
-from ropewalk.console.masking import without_cards
+from ropewalk.console.markup import ROOT, el, joined, link, with_code, with_prefix
+from ropewalk.console.masking import masked_text, without_cards
 from ropewalk.console.messages import (
     Action,
     BeginAs,
@@ -63,9 +63,12 @@ from ropewalk.console.permissions import PAGE_NEEDS
 from ropewalk.console.service import open_own
 from ropewalk.console.tracing import SPANS, Traces
 from ropewalk.core.callers import Permission
+from ropewalk.core.codec import checksum
+from ropewalk.core.machine import NO_ID
 from ropewalk.errors import RopewalkError
 from ropewalk.host.tasks import background_tasks
 from ropewalk.http.application import guard_of
+from ropewalk.http.authorization import verified_caller
 from ropewalk.http.problems import Problem, bad_request, not_found, problem_response
 from ropewalk.http.public_urls import MOUNTED, public_url_of
 from ropewalk.http.requests import body_of, has_media_type, header, is_closing, json_response
@@ -110,6 +113,9 @@ _OPEN: Final = ("sign-in", "sign-out", "to", *_FILES)
 _FOLDER: Final = Path(__file__).parent / "files"
 _HTML: Final = "text/html; charset=utf-8"
 
+_RECORD_S: Final = 5.0
+"""How long the response to an action through the API waits for the console's log."""
+
 _MOUNTED_STREAM_S: Final = 3.0
 """How long a live stream lasts in another program's server, which can't stop meanwhile. Browsers reconnect."""
 
@@ -148,7 +154,7 @@ class Console:
                 checks_origin=True,
                 needs=needs,
                 credential=self._access.user,
-                refusal_page=_refusal_page,
+                refusal_page=self._refusal_page,
             )
 
         live = msgspec.structs.replace(
@@ -229,23 +235,47 @@ class Console:
                     return await self._shown(result, asked)
                 return _redirect(result) if isinstance(result, str) else result
             case "act", _:
-                return _redirect(await acting.do(self._desk, asked, form))
+                result = await acting.do(self._desk, asked, form)
+                return await self._shown(result, asked) if isinstance(result, Shown) else _redirect(result)
             case "sign-in", _:
                 token = await login.sign_in(self._desk, asked)
                 return _redirect(ROOT, cookie=self._access.cookie_for(request, token))
             case "sign-out", []:
                 await login.sign_out(self._desk, asked)
                 return _redirect(ROOT, cookie=self._access.cookie_for(request, ""))
-            case "users", ["remove"]:
-                await login.remove(self._desk, asked, form.get("name", ""))
-                return json_response({}) if wants_json(request) else _redirect(link("users"))
-            case "users", []:
-                invited = await login.invite(self._desk, asked, form)
-                address = f"{public_url_of(request.scope)}{link('sign-in', invited.token)}"
-                if wants_json(request):
-                    return json_response({"name": invited.name, "role": invited.role, "link": address})
-                return await self._shown(login.page_with(invited, address), asked)
+            case "users", [] | ["remove"]:
+                try:
+                    return await self._change_user(asked, form, request)
+                except Problem as problem:
+                    if wants_json(request) or problem.status not in (HTTPStatus.BAD_REQUEST, HTTPStatus.CONFLICT):
+                        raise
+                    sent = {} if asked.path else form
+                    return await self._shown(await users.show_refused(self._desk, asked, sent, problem), asked)
         raise not_found(f"Nothing can be sent to {path_of(request)}.")
+
+    async def _change_user(self, asked: Asked, form: Mapping[str, str], request: Request) -> Response:
+        if asked.path:
+            await login.remove(self._desk, asked, form.get("name", ""))
+            return json_response({}) if wants_json(request) else _redirect(link("users"))
+        invited = await login.invite(self._desk, asked, form)
+        address = f"{public_url_of(request.scope)}{link('sign-in', invited.token)}"
+        if wants_json(request):
+            return json_response({"name": invited.name, "role": invited.role, "link": address})
+        return await self._shown(login.page_with(invited, address), asked)
+
+    def _refusal_page(self, request: Request, error: RopewalkError) -> Response | None:
+        """Return the page for a browser that access control refuses, or None for other clients."""
+        if "text/html" not in (header(request, b"accept") or "") or wants_json(request):
+            return None
+        around = Around("", None)
+        if isinstance(error, Problem) and error.name == "not_signed_in":
+            if comes_by_link(request):
+                return _prefixed(_again(request), request)
+            error = Problem(error.status, error.name, NOT_SIGNED_IN.detail, headers=error.headers)
+        elif (caller := verified_caller(request)) is not None:
+            closed = frozenset(each for each, _ in PLACES if not self._desk.permissions.may_open(caller, each))
+            around = Around("", self._access.entered_as(caller, request).visitor, unused=closed)
+        return _prefixed(_error_page(error, around), request)
 
     async def _failed(self, error: RopewalkError, entered: Entered | None) -> Response:
         """Return a short error page with a link back to the overview."""
@@ -348,12 +378,17 @@ async def console_on(nodes: Mapping[str, Node], engine: Engine) -> AsyncIterator
             yield Console(desk, access)
 
 
-async def _record_action(own: Node, who: str, what: str, subject: str, result: str) -> None:
-    """Add an action that was done outside the console to its audit log."""
-    key = os.urandom(16).hex()
+async def _record_action(
+    own: Node, who: str, what: str, subject: str, result: str, why: str = "", request_id: bytes = NO_ID
+) -> None:
+    """Add an action that was done outside the console to its audit log, once for each request id."""
+    subject, result, why = (masked_text(each)[:WHY_CHARS_MAX] for each in (subject, result, why.strip()))
+    request = os.urandom(16) if request_id == NO_ID else request_id
+    key = checksum(request + msgspec.json.encode([who, what, subject])).hex()
     try:
-        await own.call(BeginAs(key, "", what, subject, "Requested through the API.", by=who))
-        await own.call(End(key, result))
+        begin = BeginAs(key, "", what, subject, why or "Requested through the API.", by=who)
+        await own.call(begin, deadline_s=_RECORD_S)
+        await own.call(End(key, result), deadline_s=_RECORD_S)
     except RopewalkError as error:
         LOG.warning("The console's audit log may lack the %s of %s. %s", what, subject, error)
 
@@ -365,21 +400,12 @@ async def _reconnecting_soon(stream: AsyncIterator[bytes]) -> AsyncIterator[byte
         yield chunk
 
 
-def _refusal_page(request: Request, error: RopewalkError) -> Response | None:
-    """Return the page for a browser that access control refuses, or None for other clients."""
-    if "text/html" not in (header(request, b"accept") or "") or wants_json(request):
-        return None
-    if isinstance(error, Problem) and error.name == "not_signed_in":
-        if comes_by_link(request):
-            return _prefixed(_again(request), request)
-        error = Problem(error.status, error.name, NOT_SIGNED_IN.detail, headers=error.headers)
-    return _prefixed(_error_page(error, Around("", None)), request)
-
-
 def _error_page(error: RopewalkError, around: Around) -> Response:
     known = problem_response(error)
     title = {401: "Sign in", 404: "Not here"}.get(known.status_code, HTTPStatus(known.status_code).phrase)
-    body = joined([heading(title, lead=str(error)), el("p", el("a", "Back to the overview", href=ROOT))])
+    if isinstance(error, Problem) and error.name == "may_not":
+        title = "Your role does not allow this"
+    body = joined([heading(title, lead=with_code(str(error))), el("p", el("a", "Back to the overview", href=ROOT))])
     shown = Shown(title, {}, [Section("error", body, "whole")], "-", known.status_code, is_live=False)
     passed = {name: value for name, value in known.headers.items() if not name.startswith("content-")}
     return Response(framed(shown, around), shown.status, {**passed, **_HEADERS}, _HTML)

@@ -12,9 +12,10 @@ Checked by: tests/console/test_cached_reads.py
 
 import asyncio
 from collections import OrderedDict
+from collections.abc import Awaitable, Callable, Hashable
 from time import perf_counter
 from types import GenericAlias
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar, cast
 
 import msgspec
 
@@ -36,6 +37,10 @@ _PANEL_S: Final = 1.0
 _PANEL_S_MAX: Final = 5.0
 """The maximum time. On a busy node a panel mostly waits, and would otherwise stand still for minutes."""
 
+_SCAN_S_MAX: Final = 60.0
+"""The maximum time for which the result of a scan is cached."""
+
+_SCANS_KEPT: Final = 32
 _KEPT: Final = 256
 _SHARE: Final = 50
 """Results are cached for this multiple of their query's duration, limiting it to 2 % of the time."""
@@ -57,6 +62,8 @@ class Reads:
         self._now_s = asyncio.get_running_loop().time
         self._bytes = 0
         self._panels: dict[str, tuple[float, Panel]] = {}
+        self._scans: dict[Hashable, tuple[float, object]] = {}
+        self._scanning = asyncio.Lock()
 
     async def ask(self, node: Node, partition: int, query: msgspec.Struct, kind: object) -> Any:
         """Query one partition, or return the cached result."""
@@ -91,6 +98,19 @@ class Reads:
 
         return [row for rows in await ask_each(node.partitions, ask) for row in rows]
 
+    async def scan(self, name: Hashable, read: Callable[[], Awaitable[R]]) -> R:
+        """Return the result of a `read` of many pages, which is cached for a multiple of its duration."""
+        async with self._scanning:
+            known = self._scans.pop(name, None)
+            if known is None or self._now_s() >= known[0]:
+                began_s = perf_counter()
+                result = await read()
+                known = self._now_s() + min(_SHARE * (perf_counter() - began_s), _SCAN_S_MAX), result
+            self._scans[name] = known
+            if len(self._scans) > _SCANS_KEPT:
+                del self._scans[next(iter(self._scans))]
+            return cast(R, known[1])
+
     async def panel(self, node: Node, show: Show) -> Panel:
         """Return a service's panel, rebuilding it if the cached one has expired."""
         known = self._panels.get(node.name)
@@ -109,6 +129,7 @@ class Reads:
     def forget(self) -> None:
         """Clear the cached query results, so that a change just made here is visible."""
         self._kept.clear()
+        self._scans.clear()
         self._bytes = 0
 
     def _keep(self, name: tuple[str, bytes], answer: _Answer) -> None:

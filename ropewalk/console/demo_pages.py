@@ -13,6 +13,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
+from http import HTTPStatus
 from pathlib import Path
 from typing import Final
 
@@ -21,11 +22,12 @@ from starlette.responses import Response, StreamingResponse
 
 from ropewalk.console.access import Entered
 from ropewalk.console.charts import LOGO
-from ropewalk.console.layout import POLICY, Section, page_head, section_element
+from ropewalk.console.layout import POLICY, Section, heading, page_head, section_element
 from ropewalk.console.live_updates import Rendered, Streams
 from ropewalk.console.markup import ROOT, Markup, el, joined, with_prefix
 from ropewalk.console.pages.systems import panel_sections
 from ropewalk.http.application import Application
+from ropewalk.http.problems import Problem
 from ropewalk.http.requests import is_closing
 from ropewalk.http.server import serving_application
 from ropewalk.runtime.operations import Operation
@@ -60,16 +62,22 @@ async def serving_demo(
     stylesheet, `links` returns the header's URLs by label, and `more` adds routes.
     """
 
+    def menu() -> Markup:
+        return el("nav", [el("a", label, href=url) for label, url in links().items()])
+
     async def rendered(path: str, _: Entered | None = None) -> Rendered:
         name = path.partition("?")[0].strip("/")
-        menu = el("nav", [el("a", label, href=url) for label, url in links().items()])
         if isinstance(content := render(name), Panel):
-            return Rendered(title, menu, panel_sections(content))
-        return Rendered(title, menu, [Section(id_, joined(parts)) for id_, parts in content.items()])
+            return Rendered(title, menu(), panel_sections(content))
+        return Rendered(title, menu(), [Section(id_, joined(parts)) for id_, parts in content.items()])
 
     async def page(_: object, request: Request) -> Response:
-        html = _framed(await rendered(request.path_params.get("name", "")))
-        return Response(html, headers=_HEADERS, media_type="text/html")
+        try:
+            html, status = _framed(await rendered(request.path_params.get("name", ""))), HTTPStatus.OK
+        except Problem as problem:
+            body = joined([heading("Not here", lead=str(problem)), el("p", el("a", "Back to the start", href="/"))])
+            html, status = _framed(Rendered(title, menu(), [Section("error", body)]), is_live=False), problem.status
+        return Response(html, status, _HEADERS, "text/html")
 
     async def live(_: object, request: Request) -> Response:
         events = streams.follow(
@@ -97,10 +105,10 @@ async def serving_demo(
             await asyncio.sleep(_LAST_UPDATE_S)
 
 
-def _framed(page: Rendered) -> str:
+def _framed(page: Rendered, *, is_live: bool = True) -> str:
     brand = el("a", LOGO, "Ropewalk", class_="brand", href="/")
     header = el("header", brand, page.menu, el("div", el("span", id="live", role="status"), class_="end"))
-    body = el("body", header, el("main", map(section_element, page.sections)), data_live=True)
+    body = el("body", header, el("main", map(section_element, page.sections)), data_live=is_live)
     head = Markup(with_prefix(page_head(page.title), _PREFIX))
     return f"<!doctype html>{el('html', head, body, lang='en')}"
 

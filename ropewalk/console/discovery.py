@@ -12,8 +12,10 @@ from typing import Any, Final
 import msgspec
 
 from ropewalk.console.cached_reads import WAIT_S, Reads
-from ropewalk.console.limits import ROWS_PAGE
+from ropewalk.console.limits import JOB_PAGES_LOOKED_MAX, ROWS_PAGE
+from ropewalk.console.run_scans import RunGroup, RunPage, run_groups, runs_of_workflow
 from ropewalk.coordination.jobs.client import SUFFIX as JOBS
+from ropewalk.coordination.jobs.limits import JOBS_AT_ONCE_MAX
 from ropewalk.coordination.jobs.messages import JobPage, JobState, JobSummary, ListJobs, ListQueues, QueueView
 from ropewalk.coordination.jobs.messages import Query as JobQuery
 from ropewalk.coordination.jobs.owners import TASK_QUEUES, WORKFLOW_QUEUES
@@ -26,7 +28,7 @@ from ropewalk.coordination.sagas.messages import GetInputs, Listed, ListSagas, V
 from ropewalk.coordination.sagas.messages import Refused as SagaRefused
 from ropewalk.coordination.sagas.state import State
 from ropewalk.coordination.workflows.client import SUFFIX as WORKFLOWS
-from ropewalk.coordination.workflows.messages import GetRun, ListNewest, ListRuns
+from ropewalk.coordination.workflows.messages import GetRun, ListNewest
 from ropewalk.coordination.workflows.messages import Listed as ListedRun
 from ropewalk.coordination.workflows.messages import View as RunView
 from ropewalk.coordination.workflows.state import State as RunState
@@ -142,13 +144,6 @@ class JobsOf(msgspec.Struct, frozen=True):
     has_more: bool = False
 
 
-class RunOf(msgspec.Struct, frozen=True):
-    """A workflow run's summary, and the name of the service that it belongs to."""
-
-    service: str
-    summary: ListedRun
-
-
 class SagaFound(msgspec.Struct, frozen=True):
     """A saga's full details, and the name of the service that it belongs to."""
 
@@ -241,21 +236,34 @@ class Sources:
         named = {name: f"{name}{suffix}" for name in self.services}
         return {name: self.services[companion] for name, companion in named.items() if companion in self.services}
 
-    async def list_stuck_runs(self) -> list[RunOf]:
-        """Return the first page of stuck workflow runs."""
-        found: list[RunOf] = []
-        for service, own in self.workflows.items():
-            rows = await self.reads.rows(own, ListRuns(RunState.STUCK, limit=ROWS_PAGE), ListedRun, [])
-            found += [RunOf(service, each) for each in rows]
-        return found[:ROWS_PAGE]
+    async def group_runs(self, *, retrying: bool = False) -> list[RunGroup]:
+        """Return the stuck runs of each workflow, or those with a step that has failed and will try again."""
+        query = ListNewest(retrying=True) if retrying else ListNewest(RunState.STUCK)
+        groups: list[RunGroup] = []
+        for service, journal in self.workflows.items():
+            groups += await run_groups(self.reads, service, journal, query)
+        return groups
 
-    async def list_retrying_runs(self) -> list[RunOf]:
-        """Return the first page of runs with a step that has failed, and will try again."""
-        runs: list[RunOf] = []
-        for service in self.workflows:
-            rows = await self.list_runs(service, state=None, after="", missing=[], retrying=True)
-            runs += [RunOf(service, each) for each in rows if each.retrying_step]
-        return runs[:ROWS_PAGE]
+    async def list_runs_of(
+        self, service: str, workflow: str, query: ListNewest, *, step: str = "", missing: list[str]
+    ) -> RunPage:
+        """Return a page of one workflow's runs, newest first."""
+        if service not in self.workflows:
+            return RunPage([])
+        return await runs_of_workflow(
+            self.reads, self.workflows[service], query, workflow, step=step, missing=missing
+        )
+
+    async def list_jobs(self, service: str, query: ListJobs, *, without_steps: bool = False) -> JobPage:
+        """Return a page of jobs. Unlike one query, this looks on past a long series of jobs that don't match."""
+        jobs: list[JobSummary] = []
+        for _ in range(JOB_PAGES_LOOKED_MAX):
+            page: JobPage = await self.ask_jobs(service, query, JobPage)
+            jobs += [each for each in page.items if not (without_steps and each.id.startswith(WORKFLOW_QUEUES))]
+            if jobs or page.next is None:
+                break
+            query = msgspec.structs.replace(query, before=page.next)
+        return JobPage(jobs, page.next)
 
     async def list_queues(self, service: str, now_ns: int) -> list[QueueView]:
         """Return a service's queues. The time is rounded, so that the answer can be cached."""
@@ -274,15 +282,17 @@ class Sources:
                     if queue.name.startswith((WORKFLOW_QUEUES, TASK_QUEUES)):
                         continue
                     if queue.failed:
-                        failed += await self._jobs_of(service, ListJobs(queue.name, JobState.FAILED), queue.failed)
+                        query = ListJobs(queue.name, JobState.FAILED, limit=JOBS_AT_ONCE_MAX)
+                        failed += await self._jobs_of(service, query, queue.failed)
                     if queue.retrying and queue.settings and queue.settings.outlasts_outages:
-                        retrying += await self._jobs_of(service, ListJobs(queue.name, retrying=True), queue.retrying)
+                        query = ListJobs(queue.name, limit=JOBS_AT_ONCE_MAX, retrying=True)
+                        retrying += await self._jobs_of(service, query, queue.retrying)
         return failed, retrying
 
     async def _jobs_of(self, service: str, query: ListJobs, count: int) -> list[JobsOf]:
-        page: JobPage = await self.ask_jobs(service, query, JobPage)
-        jobs = [each for each in page.items if query.retrying or not each.id.startswith(WORKFLOW_QUEUES)]
-        return [JobsOf(service, jobs, count > len(page.items))] if jobs else []
+        page = await self.list_jobs(service, query, without_steps=not query.retrying)
+        has_more = page.next is not None and count > len(page.items)
+        return [JobsOf(service, page.items, has_more)] if page.items else []
 
     async def list_runs(
         self, service: str, *, state: RunState | None, after: str, missing: list[str], retrying: bool = False

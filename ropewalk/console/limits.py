@@ -58,4 +58,13 @@ GONE_S: Final = 3_600
 EVENTS_LOOKED_MAX: Final = 8_192
 """Maximum number of events scanned for one page, which takes a few milliseconds."""
 
+RUNS_LOOKED_MAX: Final = 10_000
+"""Maximum number of a partition's runs scanned for one page of a workflow's runs. No index has their workflows."""
+
+FAILED_RUNS_LOOKED_MAX: Final = 100_000
+"""The same for stuck or retrying runs, which are also counted. It takes a few seconds."""
+
+JOB_PAGES_LOOKED_MAX: Final = 10
+"""Maximum number of queries for one page of a filtered list of jobs."""
+
 invariant(ROWS_PAGE < EVENTS_LOOKED_MAX, "a page of events can be full")

@@ -59,6 +59,12 @@ def joined(children: Iterable[Child]) -> Markup:
     return Markup("".join([_child(each) for each in children]))
 
 
+def with_code(text: str) -> Markup:
+    """Render a message, with its parts between backticks as code."""
+    parts = re.split(r"`([^`]+)`", text)
+    return joined([el("code", part) if place % 2 else part for place, part in enumerate(parts)])
+
+
 def html_page(title: str, parts: Iterable[Child], *, style: str) -> str:
     """Build a self-contained HTML page, with control characters escaped. `style` is trusted CSS."""
     head = el(

@@ -16,8 +16,8 @@ _SECRET: Final = re.compile(
     r"|credentials?|cvv2?|cvc2?|pin|pan|track_?[12]|card|card_?(?:no|number)|ssn)s?$"
 )
 _WORDS: Final = re.compile(r"(?<=[a-z0-9])(?=[A-Z])|[-.\s]+")
-_CARD: Final = re.compile(r"(?<![0-9A-Za-z])[2-6][0-9](?:[ -]?[0-9]){11,17}(?![0-9A-Za-z])")
-"""Matches a card number: 13 to 19 digits (ISO/IEC 7812), starting with 2 to 6 as on major networks."""
+_CARD: Final = re.compile(r"(?<![0-9A-Za-z])(?:2[2-7]|[3-6][0-9])(?:[ -]?[0-9]){11,17}(?![0-9A-Za-z])")
+"""Matches a card number: 13 to 19 digits (ISO/IEC 7812), beginning with 22 to 27 or 3 to 6, unlike a date."""
 
 _COMPARED_CHARS: Final = 32
 """How much of a secret is looked for in a key, which may have been cut off."""
@@ -37,20 +37,15 @@ def masked(value: object, private: Collection[str] = (), *, levels: int = _LEVEL
     match value:
         case str():
             return masked_text(value[:TEXT_CHARS_MAX] + ("…" if len(value) > TEXT_CHARS_MAX else ""))
-        case int() if not isinstance(value, bool) and _CARD.fullmatch(str(value)):
-            return masked_text(str(value))
+        case int() if (text := masked_text(str(value))) != str(value):
+            return text
         case bytes():
             return f"{len(value)} bytes"
         case Mapping() | list() | tuple() if not levels:
             return "…"
         case Mapping():
             named = {_text_of(key): each for key, each in value.items()}
-            return {
-                name: HIDDEN
-                if each not in (None, "") and (name in private or is_secret(name))
-                else masked(each, private, levels=levels - 1)
-                for name, each in named.items()
-            }
+            return {name: _masked_field(name, each, private, levels - 1) for name, each in named.items()}
         case list() | tuple():
             return [masked(each, private, levels=levels - 1) for each in value]
         case _:
@@ -85,6 +80,19 @@ def without_cards(value: object) -> object:
 def is_secret(name: str) -> bool:
     """Return True if a field of this name is never shown: `password`, `apiKey`, `card-number`."""
     return _SECRET.search(_WORDS.sub("_", name).lower()) is not None
+
+
+def _masked_field(name: str, value: object, private: Collection[str], levels: int) -> object:
+    if value not in (None, "") and (name in private or is_secret(name)):
+        return HIDDEN
+    if isinstance(value, int) and _is_id(name):
+        return value
+    return masked(value, private, levels=levels)
+
+
+def _is_id(name: str) -> bool:
+    """Return True for a field such as `id` or `orderId`. One random number in ten has a card's check digit."""
+    return _WORDS.sub("_", name).lower().rpartition("_")[2] == "id"
 
 
 def _hidden_texts(json: object, private: Collection[str]) -> Iterator[str]:

@@ -8,8 +8,10 @@ Checked by: tests/access/test_console.py
 
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
+from urllib.parse import parse_qsl, unquote, urlsplit
 
 from ropewalk.console.discovery import together
+from ropewalk.console.markup import ROOT
 from ropewalk.core.callers import Caller, Permission
 from ropewalk.http.application import all_operations_of
 from ropewalk.http.authorization import check_permission, permission_of
@@ -66,6 +68,12 @@ class Permissions:
     def may_open(self, caller: Caller | None, place: str) -> bool:
         """Return True if the caller may see the first page of a place, or list the `workflows`."""
         return _has_all(caller, self._of_page(place, (), {}))
+
+    def may_follow(self, caller: Caller | None, address: str) -> bool:
+        """Return True if the caller may see the page at one of the console's own links."""
+        url = urlsplit(address)
+        place, *path = map(unquote, url.path.removeprefix(ROOT).strip("/").split("/"))
+        return _has_all(caller, self._of_page(place, path, dict(parse_qsl(url.query))))
 
     def may_see_data(self, caller: Caller | None, service: str) -> bool:
         """Return True if the caller may see a service's events and its panel."""

@@ -16,6 +16,7 @@ import msgspec
 from ropewalk.core.callers import ROLES_WITH, Permission
 from ropewalk.http.endpoints import CallOptions, Endpoint
 from ropewalk.http.json_bodies import strict
+from ropewalk.http.operator_actions import record_action
 from ropewalk.http.problems import Problem
 from ropewalk.http.router import Router
 from ropewalk.runtime.handles import ServiceHandle
@@ -26,6 +27,15 @@ A = TypeVar("A")
 
 ID: Final = {"id": "Its id."}
 """The description of the `id` path parameter, for the API documentation."""
+
+_RESULTS: Final = {
+    "pause": "was paused",
+    "resume": "was resumed",
+    "retry": "was retried",
+    "cancel": "was cancelled",
+    "abandon": "was abandoned",
+    "compensate": "is being undone",
+}
 
 
 class ById(msgspec.Struct, frozen=True):
@@ -82,12 +92,22 @@ def _excludes_clients(needs: Permission) -> bool:
 
 
 def operated(path: str, summary: str, act: Callable[..., Awaitable[A]], answer: type[A]) -> Endpoint[Doing, A]:
-    """Return a POST endpoint for an operator's action on a saga or workflow run. `act` performs it."""
+    """Return the endpoint `/KINDs/{id}/VERB` for an operator's action on a saga or run. `act` performs it."""
+    _, kinds, _, verb = path.split("/")
 
     async def give(node: ServiceHandle, given: Doing, terms: CallOptions) -> A:
-        return await act(node, given.id, who=given.who, why=given.why, caller=terms)
+        result = await act(node, given.id, who=given.who, why=given.why, caller=terms)
+        await record_operation(node, terms, given, kinds.removesuffix("s"), verb)
+        return result
 
     return admin_router().endpoint(path, summary, answer=answer, handler=give, method="POST", needs="operate")
+
+
+async def record_operation(node: ServiceHandle, terms: CallOptions, given: Doing, kind: str, verb: str) -> None:
+    """Record an operator's action on a `kind` of work, "saga" or "workflow", for the console."""
+    result = f"{kind.capitalize()} {given.id} {_RESULTS[verb]}."
+    what = verb if kind == "saga" else f"{verb}-{kind}"
+    await record_action(node, terms, what, given.id, result, who=given.who, why=given.why)
 
 
 def read_input(name: str, kind: object, given: object) -> object:

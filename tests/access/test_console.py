@@ -8,9 +8,11 @@ from pathlib import Path
 
 from ropewalk import Service, open_engine
 from ropewalk.access import open_guarded_nodes
+from ropewalk.console import access
 from ropewalk.console.application import PAGES, console_on
 from ropewalk.console.permissions import PAGE_NEEDS
 from ropewalk.console.tracing import CONSOLE_SYSTEMS_VARIABLE, Traces
+from ropewalk.host.system import now_ns
 from ropewalk.http import serving
 from ropewalk.observability.trace_buffer import KEPT, KeptSpan
 from ropewalk.systems.commerce.service import commerce
@@ -133,9 +135,26 @@ def test_a_viewer_sees_that_a_function_fails_and_only_an_operator_its_traceback(
             pages = [await http.get(f"/console/traces/{trace}", headers=each) for each in (viewer, served.admin)]
             assert [(each.status_code, "mail:ada" in each.text) for each in pages] == [(200, False), (200, True)]
             link = data.json()["needs"][0]["link"]
-            assert (await http.get(link, headers=viewer)).status_code == 403
+            assert (f'href="{link}"' in shown, "Your role may not see the details." in shown) == (False, True)
+            page = await http.get(link, headers=viewer | HTML)
+            assert (page.status_code, "Sign in" in page.text, "vic · viewer" in page.text) == (403, False, True)
+            assert "Your role may not see rows" in (await http.get("/console/find?q=1", headers=viewer | HTML)).text
             assert (await http.post("/job-leases/report", json={}, headers=viewer)).status_code == 403
             assert "ada@example" in (await http.get(link, headers=await served.key("ops", "operator"))).text
+
+    asyncio.run(main())
+
+
+def test_a_session_opens_nothing_after_a_week(tmp_path, monkeypatch) -> None:
+    async def main() -> None:
+        async with consoled(tmp_path) as (served, _):
+            ada = await signed_in(served, "ada", "admin")
+            for passed_s, status in (7 * 86_400 - 3_600, 200), (7 * 86_400, 401):
+                monkeypatch.setattr(access, "now_ns", lambda passed_s=passed_s: now_ns() + passed_s * 10**9)
+                pages = [await served.http.get(path, headers=ada | HTML) for path in ("/products", "/console")]
+                assert [each.status_code for each in pages] == [status, status]
+            assert "This session has ended" in pages[1].text
+            assert "Max-Age=0" in pages[1].headers["set-cookie"]
 
     asyncio.run(main())
 

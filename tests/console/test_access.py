@@ -1,7 +1,11 @@
 """Who may look and who may act, with the local key, without it, and from pages of other sites."""
 
+import pytest
+
+from ropewalk.console import access
 from ropewalk.console.access import console_link
 from ropewalk.console.limits import FORM_BYTES_MAX
+from ropewalk.host.system import now_ns
 from ropewalk.replication.caches.edge_node import open_proxy
 from ropewalk.testing.workloads.travel_services import travel
 from tests import patient_httpx as httpx
@@ -111,7 +115,11 @@ def test_viewers_strangers_and_removed_users_change_nothing_and_are_told_why() -
             (await console.http.post("/console/users/remove", json={"name": "ada"}, headers=key)).raise_for_status()
             refused = await ada.post("/console/act/retry", data=form)
             assert (refused.status_code, "Sign in first" in refused.text) == (401, True)
-        assert {each["what"] for each in (await console.data("/actions"))["actions"]} == {"invite", "remove"}
+        assert {each["what"] for each in (await console.data("/actions"))["actions"]} == {
+            "compensate",
+            "invite",
+            "remove",
+        }
         assert (await console.http.get("/sagas/t1")).json()["summary"]["state"] == "stuck"
 
 
@@ -176,3 +184,29 @@ def test_a_link_on_another_site_is_asked_for_again_so_that_the_cookie_comes_alon
                 assert (await console.http.get("/console/to", params={"page": away})).headers[
                     "location"
                 ] == "/console"
+
+
+def test_a_browser_is_signed_out_after_a_week(monkeypatch: pytest.MonkeyPatch) -> None:
+    week_s = 7 * 86_400
+
+    @with_console(counters())
+    async def _(console: Opened) -> None:
+        signed = await console.http.post(await console.invited("ada", "admin"))
+        assert f"Max-Age={week_s};" in signed.headers["set-cookie"]
+        for passed_s, status in (week_s - 3_600, 200), (week_s, 403):
+            monkeypatch.setattr(access, "now_ns", lambda passed_s=passed_s: now_ns() + passed_s * 10**9)
+            page = await console.http.get("/console/users")
+            assert (page.status_code, "ada · admin" in page.text) == (status, status == 200)
+
+
+def test_a_refused_form_comes_back_with_the_cause_and_its_fields() -> None:
+    @with_console(travel())
+    async def _(console: Opened) -> None:
+        await stick(console.http)
+        async with console.signed_in("ada", "admin") as ada:
+            page = await ada.post("/console/users", data={"name": "a/b", "role": "operator"})
+            assert page.status_code == 400
+            assert all(each in page.text for each in ("Invalid name", 'value="a/b"', 'value="operator" selected'))
+            page = await ada.post("/console/act/retry", data=form_of((await ada.get(RETRY)).text) | {"why": " "})
+            assert (page.status_code, "Say why" in page.text, "Retry saga t1?" in page.text) == (400, True, True)
+            assert (await ada.post("/console/act/retry", data=form_of(page.text) | {"why": "x"})).status_code == 303

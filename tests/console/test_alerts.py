@@ -7,7 +7,8 @@ from ropewalk.console.actions import ACTS
 from ropewalk.console.alerts import RULES, Facts, Need, TimerAlert, in_order
 from ropewalk.console.application import fields_of
 from ropewalk.console.cluster import BEHIND_RECORDS, NodeNote, PartitionNote, Picture
-from ropewalk.console.discovery import HoldingsOf, JobsOf, RunOf, SagaOf
+from ropewalk.console.discovery import HoldingsOf, JobsOf, SagaOf
+from ropewalk.console.run_scans import RunGroup
 from ropewalk.coordination.jobs.messages import JobState, JobSummary
 from ropewalk.coordination.locks.messages import Holding, Holdings
 from ropewalk.coordination.sagas.messages import Listed
@@ -50,14 +51,14 @@ CASES = {
     "silent node": facts(NodeNote("a", partitions=[partition()]), NodeNote("b", silent_s=4)),
     "failing function": Facts(WELL.picture, failing=[Need("It raises", "5 times.", "/console/errors")]),
     "stuck saga": Facts(WELL.picture, stuck=[SagaOf("flights", SAGA)]),
-    "stuck workflow": Facts(WELL.picture, stuck_runs=[RunOf("shop", RUN)]),
+    "stuck workflow": Facts(WELL.picture, stuck_runs=[RunGroup("shop", RUN)]),
     "failed timer": Facts(
         facts(NodeNote("a", partitions=[partition(aside=2)])).picture,
         failed_timers=[TimerAlert("bank", 2, Need("2 timers have failed", "KeyError.", "/console/timers"))],
     ),
     "failed job": Facts(WELL.picture, failed_jobs=[JobsOf("shop", [JOB])]),
     "retrying job": Facts(WELL.picture, retrying_jobs=[JobsOf("shop", [JOB, JOB])]),
-    "retrying workflow": Facts(WELL.picture, retrying_runs=[RunOf("shop", replace(RUN, retrying_step="pay"))]),
+    "retrying workflow": Facts(WELL.picture, retrying_runs=[RunGroup("shop", replace(RUN, retrying_step="pay"))]),
     "full outbox": facts(NodeNote("a", partitions=[partition(outbox=OUTBOX_MESSAGES_MAX // 2 + 1)])),
     "node warning": facts(
         NodeNote("a", partitions=[partition()], warnings=["The store is full. Enlarge it."]),

@@ -2,7 +2,7 @@
 
 import asyncio
 import re
-from html import unescape
+from html import escape, unescape
 
 import pytest
 
@@ -85,8 +85,12 @@ def test_many_timers_are_listed_in_pages_and_retried_or_cancelled_together(parti
                 await b.sign_up.call(id_)
             assert "Retried 30 timers" in await act(http, need["acts"][0][1])
             await console.until("/timers", lambda data: data["failed_counts"] == {"renew": 20} and not data["timers"])
-            assert "Cancelled 1 timer" in await act(http, await button(http, need["link"], "Cancel…"))
-            assert "Cancelled 19" in await act(http, await button(http, need["link"], "Cancel all of renew…"))
+            name = f"renew:{escape((await console.data('/timers'))['failed'][0]['key'])}"
+            one, rest = [await button(http, need["link"], each) for each in ("Cancel…", "Cancel all of renew…")]
+            assert f"Cancel the timer {name}?" in (await http.get(one)).text
+            assert await act(http, one) == f"Cancelled the timer {name}."
+            assert "Cancel 19 failed timers of renew?" in (await http.get(rest)).text
+            assert "Cancelled 19" in await act(http, rest)
             assert ((await console.data("/timers"))["failed"], await b.renewals.call()) == ([], 10)
             for query, status in {"timer=x": 400, "failed_after=1": 400, "timer=9.1": 404}.items():
                 assert (await http.get(f"/console/timers?{query}")).status_code == status

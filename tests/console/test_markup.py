@@ -1,6 +1,6 @@
 """Text of users is text, wherever it stands in a page."""
 
-from ropewalk.console.markup import Markup, _made_attribute, _made_link, el, html_page, joined, link
+from ropewalk.console.markup import Markup, _made_attribute, _made_link, el, html_page, joined, link, with_code
 
 
 def test_text_and_attributes_are_escaped_and_markup_is_not() -> None:
@@ -38,3 +38,7 @@ def test_a_whole_page_escapes_control_characters_and_keeps_its_style() -> None:
     page = html_page("a\x1b<", [el("p", "b\u202e", title="c\x00")], style="p > a {}")
     assert "<title>a\\u001b&lt;</title><style>p > a {}</style>" in page
     assert '<body><p title="c\\u0000">b\\u202e</p></body>' in page
+
+
+def test_backticks_become_code_and_their_text_stays_text() -> None:
+    assert with_code("Run `a <b>`, not ` <i>") == "Run <code>a &lt;b&gt;</code>, not ` &lt;i&gt;"

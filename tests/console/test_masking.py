@@ -35,6 +35,13 @@ def test_what_a_service_marks_is_hidden_at_every_depth_and_nothing_stays_nothing
     }  # fmt: skip
 
 
+def test_integer_ids_and_dates_stay_integers() -> None:
+    dates = list(range(20270104000060, 20270104000070))
+    given = {"numbers": [*dates, int(CARD) + 1], "id": int(CARD), "orderId": int(CARD)}
+    assert masked(given) == given
+    assert masked({"id": 7, "paid": int(CARD)}, {"id"}) == {"id": HIDDEN, "paid": f"{HIDDEN} 1111"}
+
+
 def test_keys_of_any_type_are_shown_and_hide_what_is_secret() -> None:
     given = {b"password": "x", b"iban": "DE1", b"name": b"123", 7: 1.5, None: True}
     assert masked_data(given, {"iban"}) == {

@@ -179,6 +179,7 @@ def test_the_page_is_up_before_the_systems() -> None:
     first, order, stock = asyncio.run(fetch())
     assert "Starting: 0 of 4 processes up" in first.text
     assert (order.status_code, stock.status_code) == (404, 503)
+    assert "<h1>Not here</h1>" in order.text
 
 
 def test_the_port_of_the_page_serves_the_shop_too(seen: dict[str, Any]) -> None:

@@ -12,7 +12,6 @@ from typing import Final
 from msgspec.structs import replace
 
 from ropewalk.console.alerts import retry_now_link, retry_runs_link
-from ropewalk.console.discovery import RunOf
 from ropewalk.console.formatting import DASH, clock, number, since
 from ropewalk.console.layout import Section, Shown, heading, table
 from ropewalk.console.limits import ROWS_PAGE
@@ -21,9 +20,10 @@ from ropewalk.console.masking import masked_data, masked_text
 from ropewalk.console.pages.failures import Failures
 from ropewalk.console.pages.request import Asked, Desk, absent, ask_link, asks, data_of, filters
 from ropewalk.console.pages.runs import run_link, run_state, show_run
+from ropewalk.console.run_scans import RunGroup
 from ropewalk.coordination.jobs import messages
 from ropewalk.coordination.jobs.client import with_moved_job
-from ropewalk.coordination.jobs.messages import Attempt, JobPage, JobState, JobSummary, QueueView
+from ropewalk.coordination.jobs.messages import Attempt, AttemptOutcome, JobPage, JobState, JobSummary, QueueView
 from ropewalk.coordination.jobs.owners import (
     START_QUEUE,
     TASK_QUEUES,
@@ -33,7 +33,7 @@ from ropewalk.coordination.jobs.owners import (
     owner_of,
 )
 from ropewalk.coordination.jobs.routes import JobDetails, ScheduleDetails, job_details, schedule_details
-from ropewalk.coordination.workflows.messages import Listed
+from ropewalk.coordination.workflows.messages import Listed, ListNewest
 from ropewalk.coordination.workflows.schedules import run_id_of
 from ropewalk.coordination.workflows.timeline import RUN_STATES
 from ropewalk.http.problems import not_found
@@ -109,8 +109,8 @@ async def _list(desk: Desk, asked: Asked, service: str, queues: Sequence[QueueVi
     return Shown("Jobs", data, sections, "jobs")
 
 
-def _by_queue(service: str, runs: Sequence[RunOf]) -> Counter[str]:
-    return Counter(f"{WORKFLOW_QUEUES}{each.summary.workflow}" for each in runs if each.service == service)
+def _by_queue(service: str, groups: Sequence[RunGroup]) -> Counter[str]:
+    return Counter({WORKFLOW_QUEUES + each.oldest.workflow: each.count for each in groups if each.service == service})
 
 
 async def _newest(
@@ -118,16 +118,22 @@ async def _newest(
 ) -> tuple[Sequence[JobSummary | Listed], Mapping[str, str | int]]:
     """Return a page of jobs and workflow runs, and the next page's cursors: `before` of jobs, `after` of runs."""
     queue, state, before, after = asked.get("queue"), asked.get("state"), asked.number("before"), asked.get("after")
-    is_workflow, page, runs = queue.startswith(WORKFLOW_QUEUES), JobPage([], None), []
+    page, runs = JobPage([], None), []
     retrying = state == _RETRYING
     if retrying:
         state = ""
-    if not is_workflow and state in ("", *JobState):
+    if queue.startswith(WORKFLOW_QUEUES):
+        if state not in ("", *RUN_STATES):
+            return [], {}
+        newest = ListNewest(RUN_STATES.get(state), after, retrying=retrying)
+        own = await desk.sources.list_runs_of(service, queue.removeprefix(WORKFLOW_QUEUES), newest, missing=missing)
+        return own.runs, {"before": 1, "after": own.next} if own.next else {}
+    if state in ("", *JobState):
         hidden = hidden_queues(queue, state)
         query = messages.ListJobs(queue or None, JobState(state) if state else None, limit=ROWS_PAGE, hidden=hidden)
         query = replace(query, before=before or query.before, retrying=retrying)
-        page = await desk.sources.ask_jobs(service, query, JobPage)
-    if (is_workflow or not queue) and state in ("", *RUN_STATES):
+        page = await desk.sources.list_jobs(service, query)
+    if not queue and state in ("", *RUN_STATES):
         runs = await desk.sources.list_runs(
             service, state=RUN_STATES.get(state), after=after, missing=missing, retrying=retrying
         )
@@ -138,8 +144,6 @@ async def _newest(
     # No job has a number below 1, so that cursor stands for the end of the list.
     before = page.items[count].number + 1 if count < len(page.items) else page.next or 1
     after = runs[len(rows) - count - 1].cursor if len(rows) > count else after
-    if is_workflow:
-        rows = [each for each in runs if f"{WORKFLOW_QUEUES}{each.workflow}" == queue]
     return rows, {"before": before, "after": after} if has_more else {}
 
 
@@ -292,7 +296,7 @@ async def _one(desk: Desk, asked: Asked, service: str, queues: Sequence[QueueVie
     is_stranded = job.state is JobState.WAITING and any(
         q.name == job.queue and _is_stranded(q, now_ns) for q in queues
     )
-    errors = [each.error for each in job.attempts if each.error]
+    errors = [each.error for each in job.attempts if each.error and each.outcome is not AttemptOutcome.REJECTED]
     sites = await desk.error_sites(service, Failures(job.enqueued_ns, errors, [view]))
     head = [
         heading(masked_text(job.id)),
@@ -301,7 +305,7 @@ async def _one(desk: Desk, asked: Asked, service: str, queues: Sequence[QueueVie
         el("p", "A ", _saga_link(service, job.saga)) if job.saga else None,
         el("p", f"Nobody can run {job.queue}: start a worker that has it.", class_="flag") if is_stranded else None,
         el("p", masked_text(job.note), class_="quiet") if job.note else None,
-        el("p", masked_text(job.error), class_="flag") if job.state is JobState.FAILED else None,
+        el("p", masked_text(job.error), class_="flag") if job.state in (JobState.FAILED, JobState.REJECTED) else None,
         _acts(service, job, sites.links),
     ]
     attempts = el("ol", [_attempt(each, now_ns) for each in job.attempts], class_="line")
@@ -310,10 +314,11 @@ async def _one(desk: Desk, asked: Asked, service: str, queues: Sequence[QueueVie
         data += [el("h2", "Result"), data_of(job.result, private)]
     sections = [
         Section("head", joined(head), "whole"),
-        Section("errors", sites.body, "whole"),
         Section("line", joined([el("h2", "Attempts"), attempts if job.attempts else el("p", "None yet.")])),
         Section("input", joined(data), "side"),
     ]
+    is_failing = job.state is JobState.FAILED or not job.state.has_ended
+    sections.insert(1 if is_failing else len(sections), Section("errors", sites.body, "whole"))
     return Shown(f"Job {masked_text(job.id)}", masked_data(job, private), sections, "jobs")
 
 
@@ -325,7 +330,7 @@ def _acts(service: str, job: JobDetails, tracebacks: Sequence[str]) -> Markup | 
         acts.append(asks("Retry now…", "retry-job-now", about, is_first=True))
     if job.state.has_ended and job.state is not JobState.DONE and not job.run:
         acts.append(asks("Retry…", "retry-job", about, is_first=True))
-    if job.state is JobState.FAILED or not job.state.has_ended:
+    if (job.state is JobState.FAILED and not job.run) or not job.state.has_ended:
         acts.append(asks("Cancel job…", "cancel-job", about))
     if job.state is JobState.FAILED and not job.run:
         acts.append(asks(f"Retry all of {job.queue}…", "retry-queue", {"service": service, "name": job.queue}))

@@ -3,7 +3,8 @@
 Checked by: tests/console/test_pages.py, test_browser.py
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -14,7 +15,7 @@ from ropewalk.console.cluster import SLOT_S, SLOTS, NodeNote, Picture, ServiceVi
 from ropewalk.console.formatting import clock, first_word, number, pluralize
 from ropewalk.console.layout import Section, Shown, heading, table
 from ropewalk.console.limits import ROWS_PAGE
-from ropewalk.console.markup import Child, Markup, el, joined, link
+from ropewalk.console.markup import Child, Markup, el, joined, link, with_code
 from ropewalk.console.masking import masked_text
 from ropewalk.console.messages import Action, Change, ListActions, ListChanges
 from ropewalk.console.pages.extension import extensions_of
@@ -66,8 +67,9 @@ async def show(desk: Desk, asked: Asked) -> Shown:
     title = f"{first_word(total)} thing{'' if total == 1 else 's'} need{'s' if total == 1 else ''} you"
     title = title if total else "Nothing needs you"
     side = [Section("rates", _rates(data, picture), "side"), Section("happened", _happened(data, picture), "side")]
+    may_follow = partial(desk.permissions.may_follow, asked.entered.caller)
     sections = [
-        Section("now", _needs(title, data, picture, found)),
+        Section("now", _needs(title, data, picture, found, may_follow)),
         *(each for part in parts for each in part.sections),
         Section("services", _services(picture)),
         *(side[::-1] if parts else side),
@@ -82,27 +84,36 @@ def _got_stuck(facts: Facts) -> Iterator[Change]:
     for saga in facts.stuck:
         id_ = saga.summary.id
         yield Change(saga.summary.since_ns, f"Saga {id_} got stuck", link("sagas", id_, service=saga.service))
-    for (_, workflow), runs in facts.stuck_by_workflow.items():
-        subject = f"Workflow {runs[0].id}" if len(runs) == 1 else f"{len(runs)} runs of {workflow}"
-        yield Change(runs[-1].since_ns, f"{subject} got stuck")
+    for group in facts.stuck_runs:
+        subject = f"Workflow {group.oldest.id}" if group.count == 1 else group.counted
+        yield Change(group.latest_ns, f"{subject} got stuck")
 
 
-def _needs(title: str, data: Overview, picture: Picture, found: dict[Rule, list[Need]]) -> Markup:
-    items = [
-        el(
-            "li",
-            URGENT if need.is_urgent else WARNING,
-            el("strong", el("a", need.title, href=need.link)),
-            el("small", need.means),
-            el("span", [ask_link(*act, is_first=not place) for place, act in enumerate(need.acts)], class_="act"),
-        )
-        for need in data.needs
-    ]
+def _need(need: Need, may_follow: Callable[[str], bool]) -> Markup:
+    title, means = with_code(need.title), with_code(need.means)
+    if may_follow(need.link):
+        title = el("a", title, href=need.link)
+    else:
+        means = joined([means, " Your role may not see the details."])
+    acts = [(label, address) for label, address in need.acts if may_follow(address)]
+    return el(
+        "li",
+        URGENT if need.is_urgent else WARNING,
+        el("strong", title),
+        el("small", means),
+        el("span", [ask_link(*act, is_first=not place) for place, act in enumerate(acts)], class_="act"),
+    )
+
+
+def _needs(
+    title: str, data: Overview, picture: Picture, found: dict[Rule, list[Need]], may_follow: Callable[[str], bool]
+) -> Markup:
+    items = [_need(each, may_follow) for each in data.needs]
     if data.more:
         rule = max(found, key=lambda each: len(found[each]))
         where = link("sagas", state="stuck") if rule.place == "sagas" else link(rule.place)
         told = f"And {number(data.more)}{' or more' if len(found[rule]) == ROWS_PAGE else ''} more"
-        shown = el("a", told, href=where) if rule.place else told
+        shown = el("a", told, href=where) if rule.place and may_follow(where) else told
         items.append(el("li", WARNING, el("strong", shown), el("small", rule.name)))
     return joined([heading(title, lead=_state(picture)), el("ul", items, class_="needs") if items else None])
 

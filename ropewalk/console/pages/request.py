@@ -135,10 +135,10 @@ class Desk:
         failing = [need for find in self.failing_sources for need in await find(self, picture)]
         # At once, so that a hanging node delays the page only once.
         stuck_runs, failed_timers, jobs, retrying_runs = await asyncio.gather(
-            sources.list_stuck_runs(),
+            sources.group_runs(),
             timers(),
             sources.list_failing_jobs(picture.time_ns),
-            sources.list_retrying_runs(),
+            sources.group_runs(retrying=True),
         )
         return Facts(picture, stuck, long_locks, stuck_runs, failing, failed_timers, *jobs, retrying_runs)
 
@@ -197,6 +197,11 @@ def more(rows: Sequence[object], *, first: str, following: str) -> Markup | None
 def absent(missing: Sequence[str]) -> Markup | None:
     """Return a notice that a list omits the `missing` partitions, or None if there are none."""
     return el("p", f"Without {listed(missing)}, which can't be read now.", class_="flag") if missing else None
+
+
+def refusal_notice(cause: str) -> Markup:
+    """Return the notice in a form that was refused."""
+    return el("p", cause, class_="told failed", role="alert")
 
 
 def asks(label: str, what: str, about: Mapping[str, str | int], *, is_first: bool = False) -> Markup:

@@ -18,7 +18,7 @@ from ropewalk.coordination.jobs.owners import WORKFLOW_QUEUES
 from ropewalk.coordination.workflows.client import displayed
 from ropewalk.coordination.workflows.messages import Happened, Summary, View, function_of
 from ropewalk.coordination.workflows.state import State, What
-from ropewalk.coordination.workflows.timeline import FailedAttempt, TimedStep, steps_of
+from ropewalk.coordination.workflows.timeline import TimedStep, steps_of
 from ropewalk.observability.tracebacks import users_frames_first
 from ropewalk.runtime.partition_count import is_app
 
@@ -60,11 +60,7 @@ async def show_run(
         if job := await desk.sources.ask_jobs(service, GetJob(step.job), JobView | None):
             jobs[step.job] = job
             step.state = job.state.value if step.ended_ns is None else step.state
-            step.failures = [
-                FailedAttempt(each.number, each.ended_ns or each.began_ns, each.error)
-                for each in job.attempts
-                if each.error
-            ]
+            step.add_attempts(job.attempts)
     needed = {f"{WORKFLOW_QUEUES}{run.workflow}", *(job.queue for job in jobs.values() if not job.state.has_ended)}
     unserved = [] if run.state in _ENDED else sorted(needed.intersection(stranded))
     data = [el("h2", "Input"), data_of(view.input, private)]
@@ -78,11 +74,12 @@ async def show_run(
         errors = sites.links[0]
     sections = [
         Section("head", _head(service, view, waits, unserved, errors, jobs.values(), now_ns), "whole"),
-        Section("errors", sites.body, "whole"),
         Section("steps", _timeline(service, view, steps, jobs, private, now_ns), "whole"),
         Section("line", _history(view.journal, steps, now_ns)),
         Section("input", joined(data), "side"),
     ]
+    is_failing = run.state not in _ENDED or view.failed_step
+    sections.insert(1 if is_failing else len(sections), Section("errors", sites.body, "whole"))
     shown = {
         "summary": run,
         "input": view.input,
@@ -242,7 +239,7 @@ def _timeline(
                 [
                     el("span", step.state, class_="state bad" if step.state in _BAD else "state"),
                     masked_text(f" by {step.who}") if step.who else None,
-                    el("small", pluralize(len(step.failures), "failed attempt")) if step.failures else None,
+                    el("small", pluralize(step.failure_count, "failed attempt")) if step.failures else None,
                 ]
             ),
             masked_text(step.error) or (DASH if step.result is None else line_of(step.result, private)),
@@ -269,7 +266,7 @@ def _doer(service: str, step: TimedStep) -> Markup | None:
 def _history(journal: Sequence[Happened], steps: Sequence[TimedStep], now_ns: int) -> Markup:
     """Return the run's own journal entries, and the failed attempts of all its steps, in the order of time."""
     lines = [
-        (each.time_ns, f"{step.name}: attempt {each.number} failed", each.error, "bad")
+        (each.time_ns, f"{step.name}: {each.label} failed", each.error, "bad")
         for step in steps
         for each in step.failures
     ]

@@ -27,6 +27,11 @@ async def show(desk: Desk, asked: Asked) -> Shown:
     found = [*dict.fromkeys(found)]
     if found:
         result = results_table(found, "Results")
+    elif id_ and not desk.permissions.may_open(asked.entered.caller, "tables"):
+        lead = (
+            f"Nothing that you may see has the id {id_!r}. Your role may not see rows, jobs or runs: ask an operator."
+        )
+        result = el("p", lead, class_="lead")
     elif id_:
         result = el("p", f"Nothing here has the id or key {id_!r}. Give all of it, as it is written.", class_="lead")
     else:

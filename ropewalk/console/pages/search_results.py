@@ -19,13 +19,14 @@ from ropewalk.coordination.workflows.timeline import steps_of
 
 
 class Found(msgspec.Struct, frozen=True):
-    """A search result: its description, and the link to its page."""
+    """A search result: its description, and the link to its page. Work also has its `function`."""
 
     what: str
     link: str
     state: str = ""
     detail: str = ""
     is_retrying: bool = False
+    function: str = ""
 
     @property
     def has_failed(self) -> bool:
@@ -42,11 +43,12 @@ async def work_with_id(desk: Desk, service: str, id_: str) -> list[Found]:
         run = view.summary
         detail = run.stuck or " ".join(waits_of(view, steps_of(view.journal))) or run.why
         address = link("jobs", service=service, run=id_)
-        results.append(Found(f"Run {id_} of {service}", address, run.state, detail, bool(view.retrying_step)))
+        is_retrying = bool(view.retrying_step)
+        results.append(Found(f"Run {id_} of {service}", address, run.state, detail, is_retrying, run.workflow))
     job: JobView | None = await desk.sources.ask_jobs(service, GetJob(id_), JobView | None)
     if job is not None and not (job.queue == START_QUEUE and job.state is JobState.DONE):
         address = link("jobs", service=service, id=id_)
-        results.append(Found(f"Job {id_} of {service}", address, job.state, job.error, job.is_retrying))
+        results.append(Found(f"Job {id_} of {service}", address, job.state, job.error, job.is_retrying, job.queue))
     return results
 
 

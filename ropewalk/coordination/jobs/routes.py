@@ -28,6 +28,7 @@ from ropewalk.core.old_marks import without_type_stamp
 from ropewalk.core.partitioning import log_name
 from ropewalk.core.refusals import Refused
 from ropewalk.http.endpoints import CallOptions
+from ropewalk.http.operator_actions import record_action
 from ropewalk.http.problems import Problem, bad_request, not_found, refusal
 from ropewalk.http.router import NoFields, Router
 from ropewalk.runtime.inspections import Inspection
@@ -337,6 +338,46 @@ def _problem(why: Refused) -> Problem:
     return refusal(why, {why.reason: HTTPStatus.NOT_FOUND if is_unknown else HTTPStatus.CONFLICT})
 
 
+# The console records its own calls of these actions. Their routes record those of other callers.
+
+
+async def _retry(node: Node, asked: JobSelection, terms: CallOptions) -> JobsChanged:
+    return await _recorded(node, asked, terms, await retry_jobs(node, asked, terms), "retry", "retried")
+
+
+async def _cancel(node: Node, asked: JobSelection, terms: CallOptions) -> JobsChanged:
+    return await _recorded(node, asked, terms, await cancel_jobs(node, asked, terms), "cancel", "cancelled")
+
+
+async def _recorded(
+    node: Node, asked: JobSelection, terms: CallOptions, changed: JobsChanged, verb: str, participle: str
+) -> JobsChanged:
+    if asked.queue:
+        what, subject = f"{verb}-queue", f"queue {asked.queue}"
+        result = f"{participle.capitalize()} {changed.count:,} of the jobs of the {subject}."
+    else:
+        what, subject = f"{verb}-job", ", ".join(each for each in asked.ids if each not in changed.unchanged)
+        result = f"Job {subject} was {participle}."
+        if changed.count > 1:
+            result = f"{participle.capitalize()} {changed.count} jobs: {subject}."
+    if changed.count:
+        await record_action(node, terms, what, subject, result, who=asked.who, why=asked.why)
+    return changed
+
+
+async def _pause(node: Node, asked: QueueOrSchedule, terms: CallOptions, *, kind: str, verb: str) -> Any:
+    pause = pause_queue if kind == "queue" else pause_schedule
+    view = await pause(node, asked, terms, is_paused=verb == "pause")
+    await record_action(node, terms, f"{verb}-{kind}", f"{kind} {asked.name}", f"The {kind} {asked.name} is {verb}d.")
+    return view
+
+
+async def _run(node: Node, asked: QueueOrSchedule, terms: CallOptions) -> JobId:
+    job = await run_schedule(node, asked, terms)
+    await record_action(node, terms, "run-schedule", f"schedule {asked.name}", f"Job {job.id} was enqueued.")
+    return job
+
+
 ROUTER: Final = Router(
     group="jobs",
     meanings={
@@ -353,8 +394,8 @@ ROUTER: Final = Router(
 )
 ROUTER.endpoint("/jobs", "List jobs, newest first", handler=_list)
 ROUTER.endpoint("/job-details", "Show a job with its arguments, result and attempts", handler=_show)
-ROUTER.endpoint("/job-retries", "Retry ended jobs, or end a retry's pause", handler=retry_jobs, method="POST")
-ROUTER.endpoint("/job-cancellations", "Cancel jobs, or discard failed ones", handler=cancel_jobs, method="POST")
+ROUTER.endpoint("/job-retries", "Retry ended jobs, or end a retry's pause", handler=_retry, method="POST")
+ROUTER.endpoint("/job-cancellations", "Cancel jobs, or discard failed ones", handler=_cancel, method="POST")
 ROUTER.endpoint("/job-queues", "List the queues with their depths", handler=_queues, needs="monitor")
 ROUTER.endpoint(
     "/job-queues/split",
@@ -364,19 +405,19 @@ ROUTER.endpoint(
     needs="admin",
 )
 ROUTER.endpoint("/schedules", "List the schedules with their last and next times", handler=_schedules)
-for _verb, _is_paused in (("pause", True), ("resume", False)):
+for _verb in ("pause", "resume"):
     ROUTER.endpoint(
         f"/job-queues/{_verb}", f"{_verb.capitalize()} a queue", QueueOrSchedule,
-        handler=partial(pause_queue, is_paused=_is_paused), answer=QueueView, method="POST",
+        handler=partial(_pause, kind="queue", verb=_verb), answer=QueueView, method="POST",
     )  # fmt: skip
     ROUTER.endpoint(
         f"/schedules/{_verb}", f"{_verb.capitalize()} a schedule", QueueOrSchedule,
-        handler=partial(pause_schedule, is_paused=_is_paused), answer=ScheduleDetails, method="POST",
+        handler=partial(_pause, kind="schedule", verb=_verb), answer=ScheduleDetails, method="POST",
     )  # fmt: skip
 ROUTER.endpoint(
     "/schedules/run",
     "Run a schedule once, now",
-    handler=run_schedule,
+    handler=_run,
     method="POST",
     terms=(KEY_PARAMETER, DEADLINE_PARAMETER),
 )

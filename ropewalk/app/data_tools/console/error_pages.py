@@ -19,7 +19,9 @@ from ropewalk.console.markup import Child, Markup, el, joined, link
 from ropewalk.console.masking import masked_text
 from ropewalk.console.pages.request import Asked, Desk, ask_link
 from ropewalk.console.pages.search_results import Found, results_table, work_with_id
-from ropewalk.coordination.jobs.messages import JobPage, JobState, ListJobs
+from ropewalk.coordination.jobs.messages import JobState, ListJobs
+from ropewalk.coordination.workflows.messages import ListNewest
+from ropewalk.coordination.workflows.state import State
 from ropewalk.errors import NotAccepted
 from ropewalk.http.problems import not_found
 from ropewalk.observability.error_groups import AFFECTED_MAX, ErrorGroup
@@ -144,19 +146,18 @@ async def _affected(desk: Desk, app: str, group: ErrorGroup) -> tuple[list[Found
     stopped, retry = [], None
     if group.kind == "job" and app in desk.sources.jobs:
         query = ListJobs(group.function, JobState.FAILED, limit=AFFECTED_MAX)
-        page: JobPage = await desk.sources.ask_jobs(app, query, JobPage)
+        page = await desk.sources.list_jobs(app, query)
         stopped = [each.id for each in page.items if each.error.startswith(f"{group.type}:")]
         retry = ask_link("Retry failed…", link("act", "retry-queue", service=app, name=group.function))
     elif group.kind in ("workflow", "step", "undo"):
         workflow, _, step = group.function.partition(".")
-        runs, address = (
-            (await desk.facts()).stuck_by_workflow.get((app, workflow), []),
-            retry_runs_link(app, workflow),
-        )
+        address = retry_runs_link(app, workflow)
         if group.kind == "step":
-            runs = [each for each in runs if each.failed_function == step]
             address = link("act", "retry-step", service=app, workflow=workflow, step=step)
-        stopped = [each.id for each in runs if f"{group.type}:" in each.stuck]
+        stuck = await desk.sources.list_runs_of(
+            app, workflow, ListNewest(State.STUCK), step=step if group.kind == "step" else "", missing=[]
+        )
+        stopped = [each.id for each in stuck.runs if f"{group.type}:" in each.stuck]
         retry = ask_link("Retry stuck runs…", address)
     ids = [*dict.fromkeys([*group.affected, *stopped])][:AFFECTED_MAX]
     return [each for id_ in ids for each in await work_with_id(desk, app, id_)], retry if stopped else None

@@ -4,6 +4,7 @@ Not given:  telling apart two lines at which one function raises the same type. 
 Checked by: tests/console/test_failed_work.py
 """
 
+import re
 from collections.abc import Collection, Sequence
 from typing import Final
 
@@ -19,6 +20,7 @@ from ropewalk.coordination.jobs.messages import JobView
 from ropewalk.observability.error_groups import ErrorGroup
 
 _SITES_MAX: Final = 3
+_NO_LINE: Final = "No line of your code raised it, as when an attempt is stopped at its time limit."
 _STEP_KINDS: Final = ("step", "undo")
 
 
@@ -37,7 +39,9 @@ async def sites_of(desk: Desk, app: str, failures: Failures) -> ErrorSites:
             is_call = any(other.function == step and other.kind in ("command", "query") for other in groups)
             functions.add(step if is_call else each.function)
     candidates = [each for each in groups if each.function in functions]
-    return await _rendered(desk, app, _named_in(failures.errors, candidates) or candidates)
+    # The error of a failed call may not name the exception's type.
+    calls = [each for each in candidates if each.kind in ("command", "query")]
+    return await _rendered(desk, app, _named_in(failures.errors, candidates) or calls)
 
 
 async def sites_of_command(desk: Desk, app: str, command: str, error: str) -> ErrorSites:
@@ -53,7 +57,7 @@ def _function_of(job: JobView) -> str:
 
 
 def _named_in(errors: Collection[str], groups: Sequence[ErrorGroup]) -> list[ErrorGroup]:
-    return [each for each in groups if any(each.type in error for error in errors)]
+    return [each for each in groups if any(re.search(rf"\b{re.escape(each.type)}\b", error) for error in errors)]
 
 
 async def _rendered(desk: Desk, app: str, groups: Sequence[ErrorGroup]) -> ErrorSites:
@@ -65,5 +69,5 @@ async def _rendered(desk: Desk, app: str, groups: Sequence[ErrorGroup]) -> Error
         title = el("h2", f"Where {group.function} raised {group.type}")
         parts.append(el("div", title, el("a", "Whole traceback", href=links[-1]), class_="head"))
         own = [frame for error in group.traceback for frame in error.frames if frame.is_users]
-        parts.append(source_frame(own[0]) if own else el("p", group.location, class_="lead"))
+        parts.append(source_frame(own[0]) if own else el("p", group.location or _NO_LINE, class_="lead"))
     return ErrorSites(links, joined(parts))

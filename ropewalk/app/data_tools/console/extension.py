@@ -3,6 +3,7 @@
 Checked by: tests/console/test_tables.py, test_load.py
 """
 
+import re
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Final
 
@@ -15,14 +16,14 @@ from ropewalk.app.data_tools.console.attempts import attempts_table, gather_atte
 from ropewalk.app.data_tools.console.contention import contention_of, contention_table
 from ropewalk.app.data_tools.console.dashboard import app_overviews
 from ropewalk.app.data_tools.console.error_sites import sites_of
-from ropewalk.app.data_tools.console.keyed_work import timers_with_key, work_with_key
+from ropewalk.app.data_tools.console.keyed_work import spellings_of, timers_with_key, work_with_key
 from ropewalk.app.data_tools.console.load import app_load, keys_section, load_section
 from ropewalk.app.data_tools.console.load_reports import serve_reports
 from ropewalk.app.data_tools.console.row_lists import key_names, row_address
 from ropewalk.app.data_tools.console.timer_actions import TIMER_ACTS
 from ropewalk.app.data_tools.console.timer_summaries import timer_alerts
 from ropewalk.app.database.rows.definitions import TableDefinition
-from ropewalk.app.node.admin.table_views import keyed_row_page
+from ropewalk.app.node.admin.table_views import DELETED, keyed_row_page
 from ropewalk.console.actions import acts_of
 from ropewalk.console.layout import Section, Shown
 from ropewalk.console.markup import link
@@ -49,10 +50,8 @@ async def _with_load(desk: Desk, asked: Asked, page: Shown) -> Shown:
 
 async def _search(desk: Desk, text: str) -> AsyncIterator[Found]:
     """Yield the rows and the work with a key or unique value. A table's name may precede it, as in "order 53"."""
-    first, _, rest = text.partition(" ")
     for app, code in apps_among(desk.sources.services).items():
-        lookups = [(name, text) for name in code.tables]
-        lookups += [(name, rest.strip()) for name in code.tables if rest and name.lower() == first.lower()]
+        lookups = [(name, key) for name in code.tables for key in _keys_in(text, name)]
         for name, key in lookups:
             async for each in _rows_with(desk, app, code.tables[name], key):
                 yield each
@@ -65,8 +64,20 @@ async def _search(desk: Desk, text: str) -> AsyncIterator[Found]:
                 yield each
 
 
+def _keys_in(text: str, table: str) -> list[str]:
+    """Return the keys that a search may mean in a table: all of it, or the part after the table's name or a `#`."""
+    names = "|".join("[ _]?".join(map(re.escape, words)) for words in spellings_of(table))
+    keys = [text]
+    if named := re.fullmatch(rf"(?:{names})(?:\s+|(?=#))(.+)", text, re.IGNORECASE):
+        keys.append(named[1])
+    return [*dict.fromkeys([*keys, keys[-1].removeprefix("#").strip() or text])]
+
+
 async def _rows_with(desk: Desk, app: str, definition: TableDefinition, text: str) -> AsyncIterator[Found]:
-    """Yield a table's rows that have a value in their key, or in a unique index of one field or of a function."""
+    """Yield a table's rows that have a value in their key, or in a unique index of one field or of a function.
+
+    If there is none, yield a deleted row with that key.
+    """
     name = definition.name
     unique = [each.name for each in definition.indexes if each.is_unique and len(each.fields) <= 1]
     seen: list[bytes] = []
@@ -83,6 +94,13 @@ async def _rows_with(desk: Desk, app: str, definition: TableDefinition, text: st
                 title = f"{name} {', '.join(str(row.get(each)) for each in key_names(definition))} of {app}"
             fields = msgspec.json.format(msgspec.json.encode(row).decode(), indent=0)
             yield Found(title, row_address(desk, app, definition, keys[0], page.rows[0]), detail=short_text(fields))
+    if not seen and definition.history_ns:
+        page, keys = await keyed_row_page(desk.sources.services[app], name, DELETED, [text], start=b"", limit=2)
+        if keys:
+            address = row_address(desk, app, definition, keys[0], page.rows[0])
+            if len(keys) > 1:
+                address = link("tables", app, name, index=DELETED, v0=text)
+            yield Found(f"{name} {text} of {app}", address, "deleted", "Its history is kept.")
 
 
 def _start(desk: Desk) -> list[Callable[[], Awaitable[None]]]:

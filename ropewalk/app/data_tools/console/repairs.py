@@ -29,7 +29,7 @@ from ropewalk.console.layout import Shown
 from ropewalk.console.machine import NOT_SIGNED_IN
 from ropewalk.console.markup import Child, el, link
 from ropewalk.console.masking import HIDDEN, masked_text
-from ropewalk.console.pages.request import Asked, Desk
+from ropewalk.console.pages.request import Asked, Desk, refusal_notice
 from ropewalk.errors import OutcomeUnknown, Rejected
 from ropewalk.host.suspendable import run_suspendable
 from ropewalk.http.problems import Problem, not_found
@@ -67,7 +67,13 @@ async def do(desk: Desk, asked: Asked, sent: Fields) -> str | Shown | Response:
         if len(asked.path) == 2:
             return await bulk_repairs.do_undo(desk, asked, sent, _admin(asked))
         form = await _opened(desk, asked, _admin(asked), sent)
-        address = await perform(desk, asked, sent, f"{form.kind}-row", form.act, form.fields)
+        try:
+            address = await perform(desk, asked, sent, f"{form.kind}-row", form.act, form.fields)
+        except Problem as problem:
+            if problem.name != "bad_why":
+                raise
+            form.refusal = Refuse(problem.name, str(problem), problem.status)
+            return await form.page()
         return address if form.refusal is None else await form.page()
 
 
@@ -124,7 +130,7 @@ class _RepairForm:
     async def page(self) -> Shown:
         view, refusal, inputs = self.view, self.refusal, list[Child]()
         if refusal is not None:
-            inputs.append(el("p", masked_text(refusal.detail or refusal.code), class_="told failed", role="alert"))
+            inputs.append(refusal_notice(masked_text(refusal.detail or refusal.code)))
         if self.kind == "edit":
             text = self._sent.get("row") or msgspec.json.format(msgspec.json.encode(view.shown(view.latest))).decode()
             lines = min(text.count("\n") + 2, _EDITOR_LINES_MAX)

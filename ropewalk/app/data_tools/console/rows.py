@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple, cast
 import msgspec
 
 from ropewalk.app.callables.registry import apps_among
-from ropewalk.app.data_tools.console.keyed_work import work_with_key
+from ropewalk.app.data_tools.console.keyed_work import SharedKey, work_of_row
 from ropewalk.app.data_tools.console.referrers import referrers_of, referrers_section
 from ropewalk.app.data_tools.console.row_lists import cell, key_names
 from ropewalk.app.database.rows.definitions import TableDefinition
@@ -112,10 +112,16 @@ async def show_row(desk: Desk, asked: Asked) -> Shown:
         cells = [(name, cell(value, None)) for name, value in fields.items()]
         listed = joined([el("h2", "Fields"), table(("Field", "Value"), cells, caption="Fields")])
         sections.append(Section("fields", listed, "whole"))
-    if work := await _work_of(desk, view):
+    work, unsure = await _work_of(desk, view)
+    if work:
         listed = joined([el("h2", "Work with this key"), results_table(work, "Work with this key")])
         # Failed work comes before the fields.
         sections.insert(1 if work[0].has_failed else len(sections), Section("work", listed, "whole"))
+    if unsure.work:
+        title = "Work that may belong to another row"
+        lead = f"This key also names a row of {', '.join(unsure.tables)}."
+        listed = joined([heading(title, lead=lead, level=2), results_table(unsure.work, title)])
+        sections.append(Section("other-work", listed, "whole"))
     # Their fields would reveal a private key.
     referrers = await referrers_of(desk, asked, view.definition, view.key) if _public_key(view) else []
     for place, referring in enumerate(referrers):
@@ -152,16 +158,23 @@ async def show_row(desk: Desk, asked: Asked) -> Shown:
         }
         for before, each in pairs
     ]
-    data = {"row": fields or None, "history": versions, "next": after, "work": work, "referrers": referrers}
+    data = {
+        "row": fields or None,
+        "history": versions,
+        "next": after,
+        "work": work,
+        "other_work": unsure.work,
+        "referrers": referrers,
+    }
     return Shown(view.title, data, sections, "tables", is_live=False)
 
 
-async def _work_of(desk: Desk, view: RowView) -> list[Found]:
+async def _work_of(desk: Desk, view: RowView) -> tuple[list[Found], SharedKey]:
     """Return the work that has a row's key, if that is one field. Its ids would reveal a private key."""
     if len(key := _public_key(view)) == 1:
         with suppress(NotAccepted):
-            return await work_with_key(desk, view.path[0], str(key[0]))
-    return []
+            return await work_of_row(desk, view.path[0], view.definition.name, str(key[0]))
+    return [], SharedKey([], [])
 
 
 def _public_key(view: RowView) -> list[object]:
@@ -187,6 +200,8 @@ def _head(view: RowView, asked: Asked) -> Markup:
     state = "A row of " if view.latest.row else "A deleted row of "
     hint = None if is_admin(asked) else " An admin who is signed in can repair it."
     parts = [heading(view.title, lead=[state, el("a", name, href=link("tables", app, name)), f" in {app}.", hint])]
+    if view.history.versions and not _public_key(view):
+        parts.append(el("p", "Its key is hidden, so its work and the rows that refer to it are not listed."))
     if view.latest.is_unreadable:
         parts.append(el("p", "The code can't migrate this row, so it is shown as it is stored.", class_="flag"))
     if view.latest.row and is_admin(asked):

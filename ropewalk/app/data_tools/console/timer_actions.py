@@ -7,6 +7,7 @@ Checked by: tests/console/test_failed_work.py
 
 from collections import defaultdict
 from collections.abc import Mapping
+from functools import partial
 from typing import Final
 
 from ropewalk.app.callables.registry import apps_among
@@ -15,7 +16,7 @@ from ropewalk.console.actions import Act, Doing, Fields
 from ropewalk.console.cluster import listed
 from ropewalk.console.formatting import number, pluralize
 from ropewalk.console.markup import link
-from ropewalk.console.pages.request import is_number
+from ropewalk.console.pages.request import Desk, is_number
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected, sentence
 from ropewalk.http.builtin_routes.dead_letter_routes import DiscardAside, RetryAside, discard_aside, retry_aside
 from ropewalk.runtime.node import Node
@@ -24,7 +25,7 @@ _BATCH: Final = 500
 
 
 async def _retry(doing: Doing) -> str:
-    node = _app(doing)
+    node, name = _app(doing), await _name_of(doing.desk, doing.fields)
     tried = failed = pending = 0
     for partition, numbers in await _selected(node, doing, skips_cancelled=True):
         try:
@@ -36,7 +37,7 @@ async def _retry(doing: Doing) -> str:
         tried += retried.tried
         failed += retried.left
         pending += retried.pending
-    result = f"Retried {pluralize(tried, 'timer')} of {doing.fields['command']}."
+    result = f"Retried {_described(doing, name, tried)}."
     if failed:
         result += f" {number(failed)} failed again."
     if pending:
@@ -45,7 +46,7 @@ async def _retry(doing: Doing) -> str:
 
 
 async def _cancel(doing: Doing) -> str:
-    node = _app(doing)
+    node, name = _app(doing), await _name_of(doing.desk, doing.fields)
     count = 0
     for partition, numbers in await _selected(node, doing):
         try:
@@ -55,7 +56,33 @@ async def _cancel(doing: Doing) -> str:
                 raise OutcomeUnknown(f"Only {count} were cancelled. {sentence(error)}") from error
             raise
         count += len(numbers)
-    return f"Cancelled {pluralize(count, 'timer')} of {doing.fields['command']}."
+    return f"Cancelled {_described(doing, name, count)}."
+
+
+def _described(doing: Doing, name: str, count: int) -> str:
+    return f"the timer {name}" if name and count else f"{pluralize(count, 'timer')} of {doing.fields['command']}"
+
+
+async def _name_of(desk: Desk, fields: Fields) -> str:
+    """Return the command and key of a form's only timer, or an empty string."""
+    services, place = desk.sources.services, place_in(fields.get("timer", ""))
+    if place is None or fields["service"] not in apps_among(services):
+        return ""
+    timer = await failed_timer(services[fields["service"]], *place)
+    return timer.name if timer is not None and timer.command == fields["command"] else ""
+
+
+async def _question(verb: str, desk: Desk, fields: Fields) -> str:
+    name = await _name_of(desk, fields)
+    return name and f"{verb} the timer {name}?"
+
+
+async def _cancel_all_question(desk: Desk, fields: Fields) -> str:
+    services, command = desk.sources.services, fields["command"]
+    if fields["service"] not in apps_among(services):
+        return ""
+    count = (await failed_timers(services[fields["service"]], TimerFilter(command))).counts.get(command)
+    return f"Cancel {pluralize(count, 'failed timer')} of {command}?" if count else ""
 
 
 def _app(doing: Doing) -> Node:
@@ -115,11 +142,12 @@ _ONE: Final = (*_ALL, "timer")
 TIMER_ACTS: Final[Mapping[str, Act]] = {
     "retry-timer": Act(
         "Retry this timer of {command}?", "It runs at once, with the code that runs now.",
-        "Retry", _ONE, _page, _retry, "timer {timer} of {command}",
+        "Retry", _ONE, _page, _retry, "timer {timer} of {command}", precise_question=partial(_question, "Retry"),
     ),
     "cancel-timer": Act(
         "Cancel this timer of {command}?", "It is deleted, and never runs. This can't be taken back.",
         "Cancel timer", _ONE, _page, _cancel, "timer {timer} of {command}",
+        precise_question=partial(_question, "Cancel"),
     ),
     "retry-timers": Act(
         "Retry all failed timers of {command}?",
@@ -128,6 +156,6 @@ TIMER_ACTS: Final[Mapping[str, Act]] = {
     ),
     "cancel-timers": Act(
         "Cancel all failed timers of {command}?", "They are deleted, and never run. This can't be taken back.",
-        "Cancel all", _ALL, _page, _cancel, "timers of {command}",
+        "Cancel all", _ALL, _page, _cancel, "timers of {command}", precise_question=_cancel_all_question,
     ),
 }  # fmt: skip

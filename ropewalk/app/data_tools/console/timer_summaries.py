@@ -25,7 +25,9 @@ def timer_link(app: str, timer: FailedTimer) -> str:
 
 def timer_result(app: str, timer: FailedTimer) -> Found:
     """Return a timer as a search result."""
-    return Found(f"Timer {timer.name} of {app}", timer_link(app, timer), "failed", timer.error)
+    return Found(
+        f"Timer {timer.name} of {app}", timer_link(app, timer), "failed", timer.error, function=timer.command
+    )
 
 
 def command_results(app: str, failed: FailedTimers) -> list[Found]:
