@@ -42,8 +42,8 @@ from ropewalk.coordination.locks.routes import RELEASE
 from ropewalk.coordination.sagas.client import compensate, resolve, retry
 from ropewalk.coordination.sagas.messages import Summary
 from ropewalk.coordination.workflows.client import cancel as cancel_run
+from ropewalk.coordination.workflows.client import discard_incidents, workflow
 from ropewalk.coordination.workflows.client import retry as retry_run
-from ropewalk.coordination.workflows.client import workflow
 from ropewalk.coordination.workflows.selections import RunSelection, change_runs
 from ropewalk.coordination.workflows.state import State, What
 from ropewalk.core.callers import Caller
@@ -136,6 +136,13 @@ async def _cancel_workflow(doing: Doing) -> str:
     run = doing.fields["run"]
     await cancel_run(_service(doing), run, who=doing.who, why=doing.why, caller=doing.terms)
     return f"Workflow {run} was cancelled."
+
+
+async def _discard_incident(doing: Doing) -> str:
+    id_ = doing.fields["id"]
+    if not await discard_incidents(_service(doing), id_, [doing.fields["cursor"]], caller=doing.terms):
+        raise Rejected(f"This incident of {id_} was discarded already.")
+    return f"An incident of {id_} was discarded."
 
 
 async def _change_runs(what: What, state: State, doing: Doing, *, retrying: bool = False) -> str:
@@ -318,6 +325,10 @@ ACTS: Final[Mapping[str, Act]] = {
         "Cancel workflow {run}?",
         "It begins no new steps, its children are cancelled, and its steps are undone. This can't be taken back.",
         "Cancel run", ("service", "run"), _job_page, _cancel_workflow, "{run}",
+    ),
+    "discard-incident": Act(
+        "Discard this incident of {id}?", "It is deleted, and nothing is undone. This can't be taken back.",
+        "Discard", ("service", "id", "cursor"), _job_page, _discard_incident, "incident of {id}", names_rivals=False,
     ),
     "retry-runs": _for_runs("Retry all stuck runs of {workflow}?", What.RETRIED),
     "cancel-runs": _for_runs("Cancel all stuck runs of {workflow}?", What.CANCELLED),

@@ -19,6 +19,7 @@ from ropewalk.console.markup import link
 from ropewalk.console.masking import masked_text
 from ropewalk.console.run_scans import RunGroup
 from ropewalk.coordination.jobs.owners import WORKFLOW_QUEUES
+from ropewalk.coordination.workflows.client import SUFFIX as WORKFLOWS
 from ropewalk.core.attention import distinct_entries
 from ropewalk.core.limits import OUTBOX_MESSAGES_MAX
 from ropewalk.observability.attention import NOTICE_KINDS
@@ -43,7 +44,7 @@ _NOT_URGENT: Final = (
 )
 """The kinds of entries that wait for a person while the service works."""
 
-_OF_JOBS: Final = ("jobs", "failed_jobs", "declined_jobs", "paused", "retrying", "workflow", "workflow_incidents")
+_OF_JOBS: Final = ("jobs", "failed_jobs", "declined_jobs", "paused", "retrying", "workflow")
 
 
 class Facts(msgspec.Struct, frozen=True, dict=True):
@@ -296,6 +297,8 @@ def _warnings(facts: Facts) -> Iterator[Need]:
             continue
         means = f"{advice} Reported by {listed(reporting)}{age}.".lstrip()
         where = link("jobs" if kind in _OF_JOBS else "nodes")
+        if entry is not None and kind == "workflow_incidents":
+            where = link("jobs", service=entry.subject.partition("/")[0].removesuffix(WORKFLOWS))
         yield Need(problem.rstrip("."), means, where, is_urgent=kind not in _NOT_URGENT)
 
 

@@ -5,6 +5,7 @@ import pytest
 from ropewalk import Refuse
 from tests.console.consoles import JSON, Opened
 from tests.console.shop import LONG_KEY, shop, until_alerts
+from tests.console.test_failed_work import act, button
 from tests.console.test_pages import with_console
 from tests.coordination.jobs.test_operating import command
 
@@ -87,7 +88,7 @@ def test_a_job_leads_with_its_own_reason_and_with_no_error_once_it_is_done() -> 
         assert page.index("Result") < page.index("Where ship raised")
 
 
-def test_a_cancellation_adds_no_attempt() -> None:
+def test_a_cancellation_adds_no_attempt_and_its_incident_can_be_read_and_discarded() -> None:
     s = shop()
 
     @with_console(s.app.service())
@@ -97,6 +98,18 @@ def test_a_cancellation_adds_no_attempt() -> None:
         await console.http.post("/workflows/checkout:7/cancel", json={"who": "ann"})
         data = await console.until("/jobs", lambda data: data["summary"]["state"] == "compensated", run="checkout:7")
         assert [each["number"] for each in data["steps"][0]["failures"]] == [1, 2]
+
+        def warnings(data: dict) -> list[dict]:
+            return [each for each in data["needs"] if each["title"].startswith("Incidents")]
+
+        [warning] = warnings(await console.until("", warnings))
+        assert "<code>ropewalk workflow incidents</code>" in (await console.http.get("/console")).text
+        assert "may have taken effect" in (await console.http.get(warning["link"])).text
+        async with console.signed_in("ada") as ada:
+            result = await act(ada, await button(ada, warning["link"], "Discard…"))
+        assert result == "An incident of checkout:7 was discarded."
+        assert (await console.data("/jobs"))["incidents"] == []
+        await console.until("", lambda data: not warnings(data))
 
 
 def test_the_retry_of_a_step_that_is_a_job_keeps_its_failed_attempts() -> None:

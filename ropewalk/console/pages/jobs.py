@@ -18,6 +18,7 @@ from ropewalk.console.limits import ROWS_PAGE
 from ropewalk.console.markup import Child, Markup, el, joined, link
 from ropewalk.console.masking import masked_data, masked_text
 from ropewalk.console.pages.failures import Failures
+from ropewalk.console.pages.incidents import incidents_of
 from ropewalk.console.pages.request import Asked, Desk, absent, ask_link, asks, data_of, filters
 from ropewalk.console.pages.runs import run_link, run_state, show_run
 from ropewalk.console.run_scans import RunGroup
@@ -90,8 +91,10 @@ async def _list(desk: Desk, asked: Asked, service: str, queues: Sequence[QueueVi
     ]
     states = _STATES if service in sources.workflows else [*map(str, JobState), _RETRYING]
     form = _filters(service, [each.name for each in queues], states, queue, state)
+    incidents, incidents_markup = await incidents_of(desk, asked, service, now_ns)
     sections = [
         Section("head", heading("Jobs and workflows", lead=joined(others) if len(others) > 1 else None), "whole"),
+        Section("incidents", incidents_markup, "whole"),
         Section("queues", _queues(service, queues, stuck, retrying, now_ns), "whole"),
         *([Section("schedules", await _schedules(desk, service, schedules, now_ns), "whole")] if schedules else []),
         Section("filters", joined([el("h2", "Runs, newest first"), form]), "whole"),
@@ -100,6 +103,7 @@ async def _list(desk: Desk, asked: Asked, service: str, queues: Sequence[QueueVi
     data = {
         "queues": queues,
         "schedules": schedules,
+        "incidents": incidents,
         # `per` is the value of an argument, which may be private.
         "jobs": [replace(each, per="") for each in rows if isinstance(each, JobSummary)],
         "runs": [each for each in rows if isinstance(each, Listed)],
