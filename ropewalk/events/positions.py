@@ -89,6 +89,11 @@ class Positions:
             return after
         return max(starts, key=starts.__getitem__, default=None)
 
+    def starts(self, stored: str) -> dict[str, int]:
+        """Return `start_in` for each log of a source that has had `after`."""
+        marks = sorted((number, key[1], key[2]) for key, number in self.marks.items() if key[0] == _AFTER)
+        return {log: int(after) for _, log, after in marks if log.rpartition("/")[0] == stored}
+
     def marks_to_start(self, after: Mapping[str, int]) -> Marks:
         """Return the marks that keep the positions which `after` begins, even when the option is removed."""
         serial = 1 + max((number for key, number in self.marks.items() if key[0] == _AFTER), default=0)

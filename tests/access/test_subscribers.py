@@ -85,13 +85,13 @@ async def test_the_role_opens_the_feed_and_no_query_or_command(tmp_path):
 @pytest.mark.parametrize(
     ("options", "sent"),
     [
-        ({}, "Bearer common"),
-        ({"ca": "x.pem"}, "Bearer common"),
+        ({}, None),
+        ({"ca": "x.pem"}, None),
         ({"client_cert": "x.pem"}, None),
-        ({"api_key": ""}, None),
+        ({"api_key": "own"}, "Bearer own"),
     ],
 )
-async def test_only_a_source_without_its_own_credential_gets_the_environments_key(monkeypatch, options, sent):
+async def test_no_source_gets_the_environments_key(monkeypatch, options, sent):
     monkeypatch.setenv("ROPEWALK_API_KEY", "common")
     app = App("billing")
     async with receiving() as source:

@@ -43,28 +43,30 @@ async def test_a_rename_before_the_first_event_repeats_nothing_after_a_rollback(
                 assert set((await billing.charged(id_)).values()) == {10}
 
 
-async def test_a_new_name_repeats_the_events_after_two_warnings_and_a_late_option_adds_no_more(orders, tmp_path):
+async def test_a_new_name_waits_until_its_replay_is_declared_and_a_late_option_adds_no_more(orders, tmp_path):
     async with served(billing_app(orders.url, source="order"), tmp_path) as billing:
         [warning] = (await billing.schema_check(billing_app(orders.url))).events
+    assert "renamed_from='order'" in warning
     await orders.place("b")
     async with served(billing_app(orders.url), tmp_path) as billing:
+        [entry] = await until(lambda: billing.listed("subscriber"))
+        assert "has already read the feed of 'orders' as 'order'" in entry
+        assert await billing.charged() == {"a": 10}
+    async with served(billing_app(orders.url, after={"orders/0": 0}), tmp_path) as billing:
         assert await billing.charged("b") == {"a": 20, "b": 10}
-        [notice] = billing.listed("subscriber_feed")
-    assert "renamed_from='order'" in warning
-    assert "renamed_from='order'" in notice
     await orders.place("c")
     async with served(billing_app(orders.url, renamed_from="order"), tmp_path) as billing:
         assert await billing.charged("c") == {"a": 20, "b": 10, "c": 10}
 
 
-async def test_a_strict_subscription_waits_until_its_replay_is_declared(orders, tmp_path):
-    await orders.place("b")
-    async with served(billing_app(orders.url, strict=True), tmp_path) as billing:
-        [entry] = await until(lambda: billing.listed("subscriber"))
-        assert "has already read the feed of 'orders' as 'order'" in entry
-        assert await billing.charged() == {"a": 10}
-    async with served(billing_app(orders.url, strict=True, after={"orders/0": 0}), tmp_path) as billing:
-        assert await billing.charged("b") == {"a": 20, "b": 10}
+async def test_after_moves_the_position_once_and_can_then_be_removed(tmp_path):
+    async with served(orders_app(ORDER), tmp_path) as orders:
+        await orders.place("skipped")
+        for id_, options in {"a": {"after": {"orders/0": 1}}, "b": {}}.items():
+            await orders.place(id_)
+            async with served(billing_app(orders.url, **options), tmp_path) as billing:
+                charged = await billing.charged(id_)
+    assert charged == {"a": 10, "b": 10}
 
 
 @pytest.mark.usefixtures("orders")

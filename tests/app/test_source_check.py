@@ -36,7 +36,6 @@ async def subscribed(name, *kinds, at):
     [
         ("logistics", "geofence.entered", ""),
         ("logistic", "geofence.entered", "subscribes to 'logistic', but the feed at its URL is named 'logistics'"),
-        ("logistics", "geofence.enter", "subscribes to 'geofence.enter', but logistics publishes no such events"),
     ],
 )
 async def test_a_typo_is_logged_once_fires_no_alert_and_stops_nothing(name, kind, warning, caplog):
@@ -48,9 +47,32 @@ async def test_a_typo_is_logged_once_fires_no_alert_and_stops_nothing(name, kind
         await until(lambda: subjects)
         report = node.cluster.attention.report()
     assert [warning in each for each in caplog.messages if "subscribes to" in each] == [True] * bool(warning)
-    notices = ["subscriber_feed"] * (name == "logistic") + ["subscriber_kinds"] * (kind == "geofence.enter")
+    notices = ["subscriber_feed"] * (name == "logistic")
     assert [each.kind for each in report.notices] == notices
     assert report.attention == []
+
+
+async def test_a_misspelt_kind_waits_at_its_position_and_a_dropped_one_stops_nothing(tmp_path):
+    async def run(declared, handled, until_done):
+        shop, shipping, shipped = App("shop"), App("shipping"), []
+        event = shop.event(declared)
+
+        @shop.command
+        def publish() -> None:
+            event.publish(declared)
+
+        @shipping.subscribe(shop, *handled)
+        def ship(subject: str) -> None:
+            shipped.append(subject)
+
+        async with shipping.open(f"sqlite:{tmp_path}", together=[shop]) as node:
+            await publish.call()
+            await until(lambda: until_done(shipped, str(node.cluster.attention.report())))
+        return shipped
+
+    assert await run("paid", ["payed"], lambda _, health: "'payed', but shop publishes no such" in health) == []
+    assert await run("paid", ["paid"], lambda shipped, _: len(shipped) == 2) == ["paid", "paid"]
+    assert await run("sold", ["paid", "sold"], lambda shipped, health: shipped and "no longer" in health) == ["sold"]
 
 
 async def test_the_url_of_another_feed_is_logged(caplog):
@@ -70,8 +92,8 @@ async def test_each_feed_of_payments_describes_only_its_own_kinds():
     assert not set(own["kinds"]) & set(activity["kinds"])
 
 
-async def test_a_subscriber_without_a_key_names_the_variable_for_it(tmp_path, monkeypatch, caplog):
+async def test_a_subscriber_without_a_key_names_the_option_for_it(tmp_path, monkeypatch, caplog):
     async with secured(counters(), tmp_path) as source:
         monkeypatch.setenv("ROPEWALK_CA", str(tmp_path / "ca.pem"))
         async with subscribed("counters", "added", at=source.url):
-            await until(lambda: "A subscriber sends the one in ROPEWALK_API_KEY" in caplog.text)
+            await until(lambda: "An app gives one with `subscribe(api_key=" in caplog.text)

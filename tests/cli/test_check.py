@@ -6,9 +6,8 @@ from contextlib import AsyncExitStack
 
 import pytest
 
-from ropewalk import App, open_node
+from ropewalk import open_node
 from ropewalk.http import application, serving
-from ropewalk.runtime import RISKS
 from ropewalk.storage.shared_memory import SharedMemory
 from ropewalk.systems.commerce.service import commerce
 from tests import patient_httpx as httpx
@@ -98,20 +97,6 @@ async def test_a_server_without_the_route_does_not_pass(monkeypatch):
     async with client_of(counters()) as (client, _):
         done = await asyncio.to_thread(ropewalk, "check", "--url", str(client.base_url))
     assert (done.returncode, done.stdout.startswith("unchecked: Nothing was checked")) == (1, True), done.stderr
-
-
-def test_sources_that_would_learn_one_key_are_named(monkeypatch):
-    app = App("billing")
-    for source, options in ("orders", {}), ("stock", {"ca": "ca.pem"}), ("mail", {"api_key": "own"}):
-
-        @app.subscribe(source, "changed", at=f"https://{source}.example", name=source, **options)
-        def handle(subject: str) -> None: ...
-
-    risks = RISKS.of(app.service())
-    monkeypatch.delenv("ROPEWALK_API_KEY", raising=False)
-    assert [*risks()] == []
-    monkeypatch.setenv("ROPEWALK_API_KEY", "shared")
-    assert [each.problem.rpartition(": ")[2] for each in risks()] == ["orders, stock."]
 
 
 @pytest.mark.anyio

@@ -1,6 +1,6 @@
 """The credential that an app presents to one source of events.
 
-Promise:    a source with its own key or certificate gets neither from the environment.
+Promise:    no source gets the environment's API key, and one with its own key doesn't get that certificate either.
 Checked by: tests/access/test_subscribers.py
 """
 
@@ -29,12 +29,14 @@ def source_credentials(
     if not all(isinstance(each, str | Path | None) for each in (ca, client_cert)):
         raise AppUsageError("`ca` and `client_cert` are paths of files.")
     if api_key is None and client_cert is None:
-        return ClientCredentials(ca=ca)
+        return ClientCredentials("", ca)
     return ClientCredentials(api_key or "", ca, client_cert or "")
 
 
-def for_delivery(credentials: ClientCredentials) -> ClientCredentials:
-    """Return credentials whose function fails only the request, so that the subscription retries."""
+def for_delivery(credentials: ClientCredentials | None) -> ClientCredentials:
+    """Return a source's credentials. Their function fails only the request, so that the subscription retries."""
+    if credentials is None:
+        return ClientCredentials("")
     if not callable(credentials.api_key):
         return credentials
     return replace(credentials, api_key=partial(_current_key, credentials.api_key))

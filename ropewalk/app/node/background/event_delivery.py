@@ -32,7 +32,6 @@ from ropewalk.events.subscriptions import Subscription
 from ropewalk.host.tasks import open_tasks
 from ropewalk.http.builtin_routes.event_routes import EventView, Feeds
 from ropewalk.http.clients.client import ServiceClient
-from ropewalk.http.clients.httpx_clients import FROM_ENVIRONMENT
 from ropewalk.runtime.cluster.purge import PATIENCE_S
 from ropewalk.runtime.handles import PartitionHandle
 from ropewalk.runtime.inspections import Inspection
@@ -69,6 +68,7 @@ class _AppSubscription(Subscription):
 
     async def check_source(self, client: ServiceClient, feeds: Feeds) -> None:
         await self.source_check.compare(client, feeds)
+        self.after = self.source_check.after
 
     async def checked(self, partition: int, events: Sequence[EventView]) -> Sequence[EventView]:
         return await self.source_check.checked(partition, events)
@@ -111,7 +111,7 @@ async def deliver_events(code: Registry, node: Node) -> None:
                 at,
                 after=source.after,
                 accept_missed=source.accept_missed,
-                credentials=for_delivery(code.source_credentials.get(source.name, FROM_ENVIRONMENT)),
+                credentials=for_delivery(code.source_credentials.get(source.name)),
                 page_limit=backpressure.page_limit,
                 backpressure=backpressure,
                 code=code,

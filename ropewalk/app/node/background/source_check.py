@@ -1,7 +1,7 @@
 """The checks of a subscription against its source: the feed's name, the position in it, and the kinds and fields.
 
-Only a strict subscription is refused anything. A source may be renamed on purpose, and a handler may be deployed
-before its events.
+A subscription waits at its position if going on would repeat a feed under a new name, or pass over the events of a
+misspelt kind.
 
 Checked by: tests/app/test_source_check.py, test_renamed_sources.py, test_event_contracts.py
 """
@@ -35,6 +35,9 @@ _REGISTER_EVERY_S: Final = 86_400.0
 _REGISTER_PAUSE_S: Final = 1.0
 _REFUSED_PAUSE_S: Final = 30.0
 
+_KIND: Final = "kind"
+"""The mark, with a stored name and a kind, that the source has declared a kind which has a handler."""
+
 
 class SourceCheck:
     """The checks of an app's handlers for one source. They keep their marks in the app's partition `inbox`."""
@@ -44,13 +47,13 @@ class SourceCheck:
         self._fields = FieldCheck(code, source.name)
         self.stored_name = source.name
         """The name under which the position is stored. It is known after the first `compare`."""
+        self.after = source.after
+        """The numbers at which the positions have begun. From then on, they include those of earlier code."""
         self._positions = Positions({})
         self._feeds = Feeds([])
         """The source's latest description."""
         self._is_unused = False
         """True while the position is in another app's feed, and no event has had a handler."""
-        self._replay: Finding | None = None
-        """The notice that this subscription has begun to repeat the events of a former name."""
         self._notices: list[Finding] = []
         self._logged: set[str] = set()
         self._reads: Reads | None = None
@@ -65,6 +68,7 @@ class SourceCheck:
         """Take the source's description, and find the position. Raises Rejected if the feed must not be read."""
         if not self._feeds.partitions or feeds.name != self._feeds.name:
             await self._find_position(client, feeds)
+        await self._check_kinds(feeds)
         marks = self._fields.note_schemas(feeds.schemas or {}, self.stored_name)
         await store_marks(self._inbox, self._positions, marks)
         self._feeds = feeds
@@ -122,21 +126,34 @@ class SourceCheck:
             raise Rejected(f"{source.name} and {other} have one position, because of a rename. Use another name.")
         if source.at and not source.after and not positions.events_read(stored):
             await self._check_replay(client, feeds, positions.abandoned({*in_use.values()}))
-        await store_marks(self._inbox, positions, positions.marks_to_begin(source.name, stored, feed))
+        after = {stored + log.removeprefix(source.name): number for log, number in source.after.items()}
+        marks = {**positions.marks_to_begin(source.name, stored, feed), **positions.marks_to_start(after)}
+        await store_marks(self._inbox, positions, marks)
+        self.after = {source.name + log.removeprefix(stored): each for log, each in positions.starts(stored).items()}
         self._positions, self.stored_name, self._is_unused = positions, stored, positions.is_unused(stored)
         self._fields.stamps.clear()
 
     async def _check_replay(self, client: ServiceClient, feeds: Feeds, abandoned: dict[str, dict[int, int]]) -> None:
-        """Warn if a former name has read this feed. A strict subscription raises Rejected instead."""
+        """Raise Rejected if a former name has read this feed."""
         for former, anchors in abandoned.items():
             for feed in feeds.partitions:
                 if await has_anchor(client, feed.partition, anchors.get(feed.partition, 0)):
                     problem = f"{self._code.name} has already read the feed of {self._source.name!r} as {former!r}."
-                    action = replay_advice(self._source.name, former)
-                    if self._source.is_strict:
-                        raise Rejected(f"{problem} {action}")
-                    self._replay = self._notice("subscriber_feed", problem, f"Its events take effect again. {action}")
-                    return
+                    raise Rejected(f"{problem} {replay_advice(self._source.name, former)}")
+
+    async def _check_kinds(self, feeds: Feeds) -> None:
+        """Raise Rejected for a kind that the source has never declared. A former one may still be in the backlog."""
+        if feeds.kinds is UNSET:
+            return
+        source = self._source.name
+        handled = {kind: (_KIND, self.stored_name, kind) for name, kind in self._code.handlers if name == source}
+        await store_marks(self._inbox, self._positions, {handled[each]: 1 for each in feeds.kinds if each in handled})
+        if unknown := sorted(kind for kind, mark in handled.items() if mark not in self._positions.marks):
+            raise Rejected(
+                f"{self._code.name} subscribes to {', '.join(map(repr, unknown))}, but {source} publishes no such "
+                f"events. Check the feed's URL, use one of {', '.join(map(repr, feeds.kinds))}, or deploy the "
+                "source's declaration."
+            )
 
     def _refresh(self) -> None:
         """Derive the notices and the registration, and log each new notice."""
@@ -154,20 +171,17 @@ class SourceCheck:
 
     def _feed_notices(self) -> Iterator[Finding]:
         app, source, feeds = self._code.name, self._source.name, self._feeds
-        if self._replay is not None:
-            yield self._replay
         if feeds.name not in (UNSET, source):
             problem = f"{app} subscribes to {source!r}, but the feed at its URL is named {feeds.name!r}."
             action = f"Check the URL. If it is right, subscribe to {feeds.name!r} with renamed_from={source!r}."
-            yield self._notice("subscriber_feed", problem, f"{action} Without that option, all events are repeated.")
+            yield self._notice("subscriber_feed", problem, action)
         if feeds.kinds is UNSET:
             return
         if unknown := sorted(
             kind for name, kind in self._code.handlers if name == source and kind not in feeds.kinds
         ):
-            problem = f"{app} subscribes to {', '.join(map(repr, unknown))}, but {source} publishes no such events."
-            action = f"Check the feed's URL, or use one of {', '.join(map(repr, feeds.kinds))}."
-            yield self._notice("subscriber_kinds", problem, action)
+            problem = f"{app} subscribes to {', '.join(map(repr, unknown))}, which {source} no longer publishes."
+            yield self._notice("subscriber_kinds", problem, "Remove the handler once it has had the last such event.")
 
     def _notice(self, kind: str, problem: str, action: str) -> Finding:
         return Finding(kind, f"{self._code.name} of {self._source.name}", problem, action=action, is_notice=True)

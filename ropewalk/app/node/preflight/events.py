@@ -32,6 +32,7 @@ from ropewalk.app.state_machine.deploys.waiting_values import (
 from ropewalk.app.state_machine.state import AppState
 from ropewalk.core.partition import Partition
 from ropewalk.events.messages import ReceivedEvent
+from ropewalk.events.positions import Positions
 from ropewalk.events.subscriptions import sender_of
 
 
@@ -154,7 +155,8 @@ def _unread(subscription: _Subscription) -> Iterator[Call | None]:
     for inbox, publisher in product((each for each in machines if each.place.partition == 0), publishers):
         machine, feed = cast(AppState, publisher.machine), publisher.feed
         log = machine.place.log_name
-        begins_after = code.sources[machine.name].after.get(log, 0)
+        given = code.sources[machine.name].after.get(log)
+        begins_after = Positions(inbox.mailbox.counts().accepted).start_in(log, given) or 0
         cursor = begins_after + inbox.mailbox.taken_in(sender_of(log, begins_after))
         last = feed.last if machine.last_event_at_start is None else machine.last_event_at_start
         if cursor >= last:

@@ -119,8 +119,7 @@ def _replays(code: Registry, inbox: Partition) -> Iterator[str]:
     for source in code.sources.values():
         if source.at and not source.after and not positions.events_read(in_use[source.name]):
             for former in positions.abandoned({*in_use.values()}):
-                effect = "the subscription waits" if source.is_strict else "all its events take effect again"
                 yield (
                     f"The source {source.name!r} is new, and {former!r} is no longer subscribed. If they are one "
-                    f"feed, {effect}. {replay_advice(source.name, former)}"
+                    f"feed, the subscription waits. {replay_advice(source.name, former)}"
                 )
