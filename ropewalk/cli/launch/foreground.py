@@ -37,9 +37,10 @@ from ropewalk.http.application import takes
 from ropewalk.http.budgets import Budgets
 from ropewalk.http.limits import IDLE_S
 from ropewalk.http.protocol.connections import ConnectionBounds
+from ropewalk.net.http_client.egress_policy import PUBLIC_ONLY
 from ropewalk.net.listener import open_listener
 from ropewalk.net.security.local_key import own_key
-from ropewalk.net.urls import without_password
+from ropewalk.net.urls import is_local_host, without_password
 from ropewalk.observability.logs import TextFormatter
 from ropewalk.runtime.cluster import Placement
 from ropewalk.runtime.extensions import SERVERS, WORKER_SERVERS
@@ -362,6 +363,9 @@ async def _serving(
 ) -> AsyncIterator[tuple[str, Sequence[Started]]]:
     """Run the node and its listeners until the block ends, and yield its URL and each service's addresses."""
     bounds = ConnectionBounds(idle_s=place.idle_s)
+    if not is_local_host(place.host):
+        # Stored webhooks are sent before the node listens.
+        os.environ.setdefault(PUBLIC_ONLY, "1")
     async with AsyncExitStack() as stack:
         await stack.enter_async_context(exported_metrics(_name_of(services)))
         nodes, engine = await stack.enter_async_context(_opened(services, place, worker=worker))

@@ -10,7 +10,9 @@ Checked by: tests/events/webhooks/test_deliveries.py
 
 import os
 from collections.abc import Callable, Mapping, Set
+from functools import partial
 from typing import Final
+from urllib.parse import urlsplit
 
 from ropewalk.access.encryption import access_of
 from ropewalk.core.codec import decode_value, encode_value
@@ -24,17 +26,17 @@ from ropewalk.host.system import now_ns, random_below
 from ropewalk.http.builtin_routes.event_routes import DECLARED_KINDS
 from ropewalk.http.companions import at_each_site
 from ropewalk.net.http_client.client import HttpSender
+from ropewalk.net.http_client.egress_policy import PUBLIC_ONLY
 from ropewalk.net.http_client.sender import Sender
+from ropewalk.net.urls import is_local_host
 from ropewalk.runtime.extensions import INTERNAL_EVENTS, extend
 from ropewalk.runtime.features import attachable
 from ropewalk.runtime.handles import ServiceHandle
 from ropewalk.runtime.retained_data import INVENTORY, RetainedData
 from ropewalk.runtime.service import Companion, Service
 
-PUBLIC_ONLY: Final = "ROPEWALK_WEBHOOKS_PUBLIC_ONLY"
-"""The environment variable that blocks webhooks to private addresses, for services built by a command."""
-
-_YES: Final = ("1", "true", "yes", "on")
+_ALL_NETWORKS: Final = ("0.0.0.0/0", "::/0")
+_NO: Final = ("0", "false", "no", "off")
 _SUFFIX: Final = "-webhooks"
 
 
@@ -56,9 +58,9 @@ def with_webhooks(
     """Return the service or app with a companion that sends its events as webhooks, and routes under /webhooks.
 
     Events of `internal` kinds go only to endpoints that name their kind. Requests use the `proxy` URL, or HTTP_PROXY
-    and HTTPS_PROXY. `public_only` blocks private addresses; by default ROPEWALK_WEBHOOKS_PUBLIC_ONLY=1 turns it on. A
-    custom `sender` must handle proxies and addresses itself. `through(service, sender)` returns a wrapped sender, for
-    example to add another kind of signature.
+    and HTTPS_PROXY. `public_only` blocks private addresses. Its default is ROPEWALK_WEBHOOKS_PUBLIC_ONLY, or else
+    whether the node listens beyond loopback. A custom `sender` must handle proxies and addresses itself.
+    `through(service, sender)` returns a wrapped sender, for example to add another kind of signature.
 
     `kinds` are all kinds of events that endpoints can get. An endpoint or subscribing app that names another one
     gets a warning.
@@ -94,9 +96,17 @@ def webhook_sender(node: ServiceHandle, *, proxy: str | None = None, public_only
     """Return a sender that keeps the rules of `with_webhooks` for proxies and addresses. Close it after use."""
     if (access := access_of(node)) is not None:
         return HttpSender(proxy=proxy, public_only=True, networks=lambda: access.settings.webhook_networks)
+    if public_only is None and (setting := os.environ.get(PUBLIC_ONLY)):
+        public_only = setting.lower() not in _NO
     if public_only is None:
-        public_only = os.environ.get(PUBLIC_ONLY, "").lower() in _YES
+        return HttpSender(proxy=proxy, public_only=True, networks=partial(_default_networks, node))
     return HttpSender(proxy=proxy, public_only=public_only)
+
+
+def _default_networks(node: ServiceHandle) -> tuple[str, ...]:
+    """Allow private addresses unless other machines can add endpoints. A node listens only after it has opened."""
+    url = node.cluster.url
+    return _ALL_NETWORKS if url is None or is_local_host(urlsplit(url).hostname or "") else ()
 
 
 def endpoint_service(owner: str) -> Service:

@@ -14,6 +14,9 @@ _HIDDEN_V4: Final = (ip_network("64:ff9b::/96"), ip_network("::/96"))
 _METADATA: Final = (ip_network("168.63.129.16/32"), ip_network("192.0.0.0/24"))
 """Cloud metadata addresses outside the private ranges: Azure's, and Oracle's in the IETF protocol range."""
 
+PUBLIC_ONLY: Final = "ROPEWALK_WEBHOOKS_PUBLIC_ONLY"
+"""The environment variable that blocks or allows webhooks to private addresses."""
+
 _UNICAST_V6: Final = ip_network("2000::/3")
 """The IPv6 global unicast range, which holds all public addresses allocated so far."""
 
