@@ -26,6 +26,7 @@ from ropewalk.events.kafka.headers import headers_of
 from ropewalk.events.kafka.producer import OutgoingMessage, TopicProducer, open_producer
 from ropewalk.events.kafka.topic import KafkaTopic
 from ropewalk.events.merge import Horizons, TimeMerge
+from ropewalk.events.waivers import Waiver
 from ropewalk.host.retry_loops import RetryLoop
 from ropewalk.host.tasks import open_tasks
 from ropewalk.http.builtin_routes.event_routes import DECLARED_KINDS, publisher_of
@@ -114,6 +115,10 @@ class _Sink:
     """The last event of each partition that Kafka has, or that is not for it."""
     _retry_loops: list[RetryLoop] = field(default_factory=list)
 
+    def __post_init__(self) -> None:
+        # The app may subscribe to the same topic.
+        self._waiver = Waiver(self.feed.partitions[0], f"to {self.subscriber}", is_given=self.accept_missed)
+
     @property
     def subscriber(self) -> str:
         """The sink's name as a reader."""
@@ -130,6 +135,7 @@ class _Sink:
         """Send events until cancelled."""
         cluster = self.feed.cluster
         with cluster.attention.watching(self._findings), cluster.reading_events(self):
+            await self._retry_loop().run(self._waiver.begin)
             await self._retry_loop().run(self._register)
             async with open_producer(self.topic, self._retry_loop()) as producer, open_tasks() as tasks:
                 horizons, merge = Horizons(self._read_ends), TimeMerge(producer.send)
@@ -188,8 +194,8 @@ class _Sink:
             if retained.oldest <= after + 1:
                 raise
         gone = f"The events {after + 1} to {retained.oldest - 1} of {partition.log_name} are no longer kept."
-        if not self.accept_missed:
-            raise Rejected(f"{gone} To go on without them, start it once with accept_missed=True.")
+        if not await self._waiver.covers(f"{partition.log_name} to {self.subscriber}"):
+            raise Rejected(f"{gone} {self._waiver.advice}.")
         LOG.warning("%s sends to %s: %s It goes on without them.", self.feed.name, self.subscriber, gone)
         self._sent[number] = retained.oldest - 1
         return FeedPage((), retained.oldest, retained.last)
@@ -224,6 +230,8 @@ class _Sink:
                 committed = sent
             retained = await retries.run(partial(partition.read_events, None))
             metrics.heard(behind=max(0, retained.last - sent))
+            if committed >= retained.last:
+                await retries.run(partial(self._waiver.note_caught_up, f"{partition.log_name} to {self.subscriber}"))
 
     async def _commit(self, number: int, through: int) -> None:
         partition = self.feed.partitions[number]

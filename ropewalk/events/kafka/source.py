@@ -32,6 +32,7 @@ from ropewalk.events.kafka.position_store import PositionStore
 from ropewalk.events.kafka.positions import Position
 from ropewalk.events.kafka.topic import KafkaMessage, KafkaTopic
 from ropewalk.events.messages import Ends
+from ropewalk.events.waivers import Waiver
 from ropewalk.host.retry_loops import RetryLoop
 from ropewalk.host.tasks import open_tasks
 from ropewalk.observability.metrics import SubscriberMetrics
@@ -99,6 +100,7 @@ class TopicSubscription:
         self._group = str(self.topic.settings.get("group.id", f"ropewalk.{self.own.name}"))
         self._retries = RetryLoop(f"{self._prefix}: ", pause_s=_AGAIN_S)
         self._store = PositionStore(self.own.partitions[0], self.topic, self.after)
+        self._waiver = Waiver(self.own.partitions[0], self.topic.label, is_given=self.accept_missed)
 
     async def run(self) -> None:
         """Deliver messages until cancelled. Errors are logged and retried."""
@@ -109,6 +111,7 @@ class TopicSubscription:
         self._partitions = {}
         # A new leader's mailbox may lack the last positions.
         await self.own.partitions[0].read_snapshot(lambda *_: None, level=STRONG)
+        await self._waiver.begin()
         await self.processed()
         async with open_admin(self.topic) as admin:
             try:
@@ -146,6 +149,8 @@ class TopicSubscription:
                 partition.processed, partition.is_stalled = position.offset, False
             elif len(page) < self.page_limit:
                 partition.is_stalled = position.offset < partition.stable_offset
+            if position.offset >= partition.stable_offset:
+                await self._waiver.note_caught_up(partition.log)
         if errors:
             await consumer.unassign(errors)
         for number, error in errors.items():
@@ -239,7 +244,7 @@ class TopicSubscription:
             if position.offset < 0:
                 position.offset = self._store.first_offset(number, oldest[number], partition.stable_offset)
             try:
-                self._fit(number, position, oldest=oldest[number], end=ends[number], topic_id=topic_id)
+                await self._fit(number, position, oldest=oldest[number], end=ends[number], topic_id=topic_id)
             except _Stop as error:
                 self._note_problem(number, error)
                 continue
@@ -247,7 +252,7 @@ class TopicSubscription:
             has_anchor = position.anchor_offset >= oldest[number]
             partition.checked = position, position.anchor_offset if has_anchor else position.offset
 
-    def _fit(self, number: int, position: Position, *, oldest: int, end: int, topic_id: int) -> None:
+    async def _fit(self, number: int, position: Position, *, oldest: int, end: int, topic_id: int) -> None:
         """Raise `_Stop` unless a position fits its partition, or may be moved to the oldest offset."""
         if position.topic_id and topic_id and position.topic_id != topic_id:
             raise _Replaced("the topic has another id now")
@@ -255,8 +260,8 @@ class TopicSubscription:
             raise _Replaced(f"the partition ends at offset {end}, before the position {position.offset}")
         if position.offset < oldest:
             deleted = f"Kafka has deleted the unread offsets {position.offset} to {oldest - 1}."
-            if not self.accept_missed:
-                raise _Stop(f"{deleted} To go on without them, start it once with accept_missed=True.")
+            if not await self._waiver.covers(self._partitions[number].log):
+                raise _Stop(f"{deleted} {self._waiver.advice}.")
             LOG.warning("%s/%s: %s It goes on without them.", self._prefix, number, deleted)
             position.offset = oldest
         position.topic_id = position.topic_id or topic_id

@@ -33,14 +33,14 @@ def run_until(topic, engine, journals, **options):
     asyncio.run(main())
 
 
-def run_into_problem(topic, engine, journals):
+def run_into_problem(topic, engine, journals, **options):
     async def main():
         async with app.open(engine) as node:
             problem = await problem_of(node)
             await expect(app, journals)
             return problem
 
-    app = reader_of(topic)
+    app = reader_of(topic, **options)
     return asyncio.run(main())
 
 
@@ -121,7 +121,17 @@ def test_deleted_offsets_stop_only_their_partition_until_they_may_be_missed(kafk
     problem = run_into_problem(topic, engine, {"ada": [1, 2]})
     assert f"{topic.label}/1" in problem
     assert "deleted the unread offsets 0 to 1" in problem
-    run_until(topic, engine, {"ada": [1, 2], "ben": [2]}, accept_missed=True)
+
+    async def catch_up():
+        async with (app := reader_of(topic, accept_missed=True)).open(engine) as node:
+            await expect(app, {"ada": [1, 2], "ben": [2]})
+            await until(lambda: node.partitions[0].last_accepted(f'events:mark:["waived","{topic.label}/1"]'))
+
+    asyncio.run(catch_up())
+    # The option is left in the code.
+    kafka.produce(topic, numbered("ben", [3]), partition=1)
+    kafka.delete_records(topic, 1, before=4)
+    assert "an earlier loss" in run_into_problem(topic, engine, {"ada": [1, 2], "ben": [2]}, accept_missed=True)
 
 
 def test_the_markers_of_transactions_are_gaps_and_no_loss_when_they_are_deleted(kafka, engine):
