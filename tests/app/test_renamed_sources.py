@@ -83,7 +83,7 @@ async def test_a_new_source_with_another_feed_is_no_replay(tmp_path):
 @pytest.mark.parametrize("kind", ["assigned", "placed"])
 async def test_another_app_s_feed_blocks_the_corrected_url_only_if_a_handler_has_run(tmp_path, kind, monkeypatch):
     monkeypatch.setattr("ropewalk.events.subscriptions._UNTOLD_EVENTS_MAX", 0)
-    async with served(orders_app(ORDER, name="dispatch", kind=kind), tmp_path) as dispatch:
+    async with served(orders_app(ORDER, name="dispatch", kind=kind, is_declared=False), tmp_path) as dispatch:
         await dispatch.place("x")
         async with served(billing_app(dispatch.url), tmp_path) as billing:
             mailbox = billing.node.replicas[0].partition.mailbox
