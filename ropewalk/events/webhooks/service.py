@@ -105,7 +105,7 @@ def webhook_sender(node: ServiceHandle, *, proxy: str | None = None, public_only
 
 def _default_networks(node: ServiceHandle) -> tuple[str, ...]:
     """Allow private addresses unless other machines can add endpoints. A node listens only after it has opened."""
-    url = node.cluster.url
+    url: str | None = getattr(node.cluster, "url", None)
     return _ALL_NETWORKS if url is None or is_local_host(urlsplit(url).hostname or "") else ()
 
 
