@@ -274,6 +274,7 @@ class Console:
             error = Problem(error.status, error.name, NOT_SIGNED_IN.detail, headers=error.headers)
         elif (caller := verified_caller(request)) is not None:
             closed = frozenset(each for each, _ in PLACES if not self._desk.permissions.may_open(caller, each))
+            closed |= self._desk.sources.unused_places()
             around = Around("", self._access.entered_as(caller, request).visitor, unused=closed)
         return _prefixed(_error_page(error, around), request)
 
