@@ -9,6 +9,7 @@ import pytest
 
 from ropewalk import App, Flow, Refuse, this_step
 from ropewalk.app import AppUsageError
+from ropewalk.errors import Failed
 
 app = App("shop")
 
@@ -115,7 +116,7 @@ def test_an_undo_gets_the_result_of_its_mocked_step():
 
 
 def test_a_mock_s_default_result_is_no_argument_for_a_real_step():
-    with app.test(), patched("charge"), patched("refund"), pytest.raises(Refuse, match="`id`"):
+    with app.test(), patched("charge"), patched("refund"), pytest.raises(Failed, match="`id`"):
         pay.call_sync()
 
 

@@ -90,9 +90,11 @@ def test_a_refusal_after_a_failed_attempt_is_logged(caplog):
     async def pay() -> None:
         raise errors.pop()
 
+    async def refund() -> None: ...
+
     @app.workflow
     async def order(flow: Flow) -> None:
-        await flow.do(pay, undo=pay)
+        await flow.do(pay, undo=refund)
 
     with app.test(), pytest.raises(Refuse, match="declined"):
         order.call_sync()
