@@ -35,7 +35,14 @@ def operations(random):
 
 def outcome_of(operation):
     """Return the length of the function's result, or the name of its error."""
+    if is_stuck(operation):
+        return "Failed"
     return ERRORS.get(operation.fate, LARGE if operation.fate == "large" else 1)
+
+
+def is_stuck(operation):
+    """Return True for a workflow with a mistake in its code, which undoes nothing."""
+    return operation.route == "workflow" and operation.fate in ("raise", "oversized")
 
 
 def fails(operation):
@@ -72,7 +79,7 @@ def books_of(done):
     for each in done:
         if each.route == "workflow":
             # A run that raises is stuck, and nothing is undone.
-            books.charged[each.id] = 0 if fails(each) and each.fate != "raise" else each.cents
+            books.charged[each.id] = 0 if fails(each) and not is_stuck(each) else each.cents
     for each in posted_of(done):
         books.balances[each.account] += each.cents
         books.postings[each.id] = 1, 1 if each.route == "job" else outcome_of(each)

@@ -20,7 +20,7 @@ def check_work_finishes(wait, deployment, done, partitions):
 
     def abandon_stuck_runs():
         for run in (runs := get("/workflows?state=stuck")["items"]):
-            assert "KeyError" in run["stuck"], run
+            assert re.search("KeyError|too_large", run["stuck"]), run
             url = f"{deployment.nodes[0].url}/workflows/{quote(run['id'], safe='')}/abandon"
             deployment.http.post(url, json={"who": "soak", "why": "It always raises."})
         return not runs
@@ -58,7 +58,7 @@ def check_work_finishes(wait, deployment, done, partitions):
             raise NotAccepted(f"Unfinished: {left}")
         return True
 
-    if any((each.route, each.fate) == ("workflow", "raise") for each in done):
+    if any(map(model.is_stuck, done)):
         wait(lambda: any(entry["kind"] == "workflow" for entry in attention()))
     wait(abandon_stuck_runs)
     wait(has_finished)
