@@ -92,6 +92,8 @@ SUPERVISORS = {
     "ropewalk/app/state_machine/deploys/migrations.py::_index_page",
     "ropewalk/app/state_machine/deploys/migrations.py::_convert_page",
     "ropewalk/app/state_machine/deploys/page_conversion.py::PageConverter._migrated",
+    "ropewalk/app/callables/calls/sealed_replies.py::sealed",
+    "ropewalk/app/database/transactions/transaction.py::Transaction.run_nested",
     "ropewalk/app/database/rows/encodings.py::FieldEncodings.encode",
     "ropewalk/app/database/rows/encodings.py::FieldEncodings.decode",
     "ropewalk/app/database/rows/encodings.py::FieldEncodings.deserialize",
