@@ -1,6 +1,7 @@
 """A new index admits no duplicate, and answers only when it has all rows."""
 
 from contextlib import suppress
+from typing import Literal
 
 import pytest
 
@@ -11,6 +12,7 @@ from ropewalk.errors import NotAccepted
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
 from tests.app.state_machine.spanning_commands.test_deploys import release
+from tests.app.test_deploys import version
 
 SAMPLE = bytes.fromhex(
     "81a67461626c657381a3526f7786a66e756d62657201a36b657991a26964a66669656c647380a7696e646578657381a762795f736561"
@@ -77,3 +79,16 @@ def test_the_stored_sample_keeps_its_duplicate_value_taken():
     table = decode_schema(SAMPLE).tables["Row"]
     assert table.backfill.obstacles[0].duplicates == table.duplicates
     assert [table.may_be_taken("by_seat", prefix_of(9) + each) for each in (b"seat 7", b"seat 8")] == [True, False]
+
+
+@pytest.mark.parametrize("partitions", [1, 3])
+def test_a_rollback_rebuilds_an_index_over_rows_with_a_later_member(partitions):
+    fields = ("x", int), ("state", Literal["a"])
+    old = version(*fields, index=lambda table: table.index("x"))
+    new = version(("x", int), ("state", Literal["a", "b"]))
+    with old.app.test(partitions=partitions) as test:
+        test.restart(new.app)
+        for number, state in enumerate("ab"):
+            test.put(new.table, new.row(number, number + 10, state))
+        test.restart(old.app)
+        assert old.do(lambda: [old.index.find(10).first().id, old.index.find(11).count()]) == [0, 1]

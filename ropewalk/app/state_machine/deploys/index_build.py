@@ -5,13 +5,16 @@ Checked by: tests/app/test_index_builds.py
 
 from collections.abc import Sequence
 from time import monotonic
-from typing import Any
+from typing import Any, cast
 
+import msgspec
 from msgspec.structs import replace
 
 from ropewalk.app.database.limits import CONFLICTS_MAX, RECORD_RESULT_BYTES
 from ropewalk.app.database.rows.codec import MARK
-from ropewalk.app.database.rows.definitions import StoredTable
+from ropewalk.app.database.rows.definitions import StoredIndex, StoredTable
+from ropewalk.app.database.rows.records import RecordForm
+from ropewalk.app.database.rows.unknown_fields import has_unknown_member
 from ropewalk.app.database.store.schema import GENERATION_BYTES, PREFIX_BYTES
 from ropewalk.core.codec import checksum
 
@@ -59,6 +62,28 @@ class IndexBatch:
             encoded.append((key, entries))
             if self.size >= RECORD_RESULT_BYTES or monotonic() >= ends_s:
                 return
+
+
+def entries_by_known_fields(
+    table: StoredTable, indexes: Sequence[StoredIndex], key: bytes, stored: bytes
+) -> list[tuple[StoredIndex, bytes]] | None:
+    """Return the entries of a row with a later release's enum member, or None if an index may read that member."""
+    form, unknown = cast(RecordForm, table.codec.forms[0]), table.schema.unknown
+    entries = []
+    try:
+        json = table.known_fields(table.only_renamed(stored)[GENERATION_BYTES:])
+        data = table.codec.clear_data(msgspec.json.decode(json))
+        members = [each for each in unknown.members if has_unknown_member(table.codec, data, each)] if unknown else []
+        for index in indexes:
+            inputs = table.definition.inputs_of(index.definition, follows_calls=True)
+            names = {name: form.row_class.stored_names[name] for name in inputs or ()}
+            if inputs is None or not set(members).isdisjoint(names.values()):
+                return None
+            row = form.row_class.build({name: form.fields[name].decode(data[each]) for name, each in names.items()})
+            entries += [(index, each) for each in index.entries_of(row, key)]
+    except Exception:  # noqa: BLE001 - whatever the app's functions raise
+        return None if indexes else []
+    return entries
 
 
 def note_if_refused(table: StoredTable, key: bytes, stored: bytes, row: Any) -> None:
