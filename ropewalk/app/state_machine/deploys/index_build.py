@@ -4,6 +4,7 @@ Checked by: tests/app/test_index_builds.py
 """
 
 from collections.abc import Sequence
+from contextlib import suppress
 from time import monotonic
 from typing import Any, cast
 
@@ -70,7 +71,8 @@ def entries_by_known_fields(
     """Return the entries of a row with a later release's enum member, or None if an index may read that member."""
     form, unknown = cast(RecordForm, table.codec.forms[0]), table.schema.unknown
     entries = []
-    try:
+    # The app's functions may raise anything. The row is then named as an obstacle.
+    with suppress(Exception):
         json = table.known_fields(table.only_renamed(stored)[GENERATION_BYTES:])
         data = table.codec.clear_data(msgspec.json.decode(json))
         members = [each for each in unknown.members if has_unknown_member(table.codec, data, each)] if unknown else []
@@ -81,9 +83,8 @@ def entries_by_known_fields(
                 return None
             row = form.row_class.build({name: form.fields[name].decode(data[each]) for name, each in names.items()})
             entries += [(index, each) for each in index.entries_of(row, key)]
-    except Exception:  # noqa: BLE001 - whatever the app's functions raise
-        return None if indexes else []
-    return entries
+        return entries
+    return None if indexes else []
 
 
 def note_if_refused(table: StoredTable, key: bytes, stored: bytes, row: Any) -> None:
