@@ -41,6 +41,10 @@ def release(define=lambda _: None):
     def indexed() -> list[int]:
         return sorted(each.id for each in index.find())
 
+    @app.query
+    def tagged() -> int:
+        return sum(index.find(tag).count() for tag in {tag for each in notes for tag in each.tags})
+
     return SimpleNamespace(**locals())
 
 
@@ -168,7 +172,7 @@ def test_a_step_ends_when_its_entries_fill_a_record(steps, monkeypatch):
     with old.app.test() as test:
         old.fill.call_sync(30, 20)
         test.restart(new.app)
-        assert len(new.indexed.call_sync()) == 600
+        assert new.tagged.call_sync() == 600
     assert 2_000 < max(size for size, _ in steps) < 6_000
 
 
