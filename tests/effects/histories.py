@@ -90,7 +90,7 @@ class OrderHistory:
             edits = [*edits, *continuation_edits(self.random)]
         if seed % 2:
             jobs = [each for each in ("charge", "refund", "ship", "recall") if self.random.random() < 0.5]
-            edits = [*edits, (", undo=re", ", tries=2, undo=re")]
+            edits = [*edits, *((f", undo={each}", f", tries=2, undo={each}") for each in ("refund", "recall"))]
             tries = None if seed % 4 == 3 else 2
             edits += [(f"async def {each}(", f"@app.job(tries={tries})\nasync def {each}(") for each in jobs]
         if seed % 5 == 4:
