@@ -148,9 +148,8 @@ def check_that_nothing_missing_gives_a_right(
         write_private(file, fewer.replace("bank.example", name).encode())
         ends_s = time.monotonic() + 60
         wait = Wait()
-        while (
-            http.get("/health", headers={"host": name}).status_code == 403
-            and "Name its claim" not in http.get("/health", headers=admin).text
+        while http.get("/health", headers={"host": name}).status_code == 403 and not re.search(
+            "Name its claim|Missing `roles`", http.get("/health", headers=admin).text
         ):
             assert time.monotonic() < ends_s
             wait.pause_sync()

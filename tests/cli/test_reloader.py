@@ -27,11 +27,16 @@ def test_each_edit_restarts_the_server_and_a_broken_one_waits_for_the_next(tmp_p
                 "answer"
             ]
 
+        def save(text):
+            # In one step, since the reloader would take a half-written file for an edit of its own.
+            (draft := tmp_path / "draft").write_text(text)
+            draft.replace(source)
+
         try:
             assert answer() == 1
-            source.write_text(SOURCE + "(")
+            save(SOURCE + "(")
             assert any("Waiting for a file to change" in line for line in process.stderr)
-            source.write_text(SOURCE.replace("return 1", "return 2"))
+            save(SOURCE.replace("return 1", "return 2"))
             assert answer() == 2
         finally:
             process.terminate()

@@ -22,7 +22,7 @@ from tests.cli.running import ropewalk, running
 SERVICE = """
 from ropewalk import Applied, Service
 from ropewalk.core.effects import Send
-from ropewalk.core.partitioning import Place
+from ropewalk.core.partitioning import PartitionId
 import msgspec
 
 class Add(msgspec.Struct, frozen=True, tag=True):
@@ -33,7 +33,7 @@ class Tell(msgspec.Struct, frozen=True, tag=True):
 
 def apply(state, entry):
     if isinstance(entry.command, Tell):
-        return Applied(0, effects=[Send("a", entry.command, at=Place("absent"))])
+        return Applied(0, effects=[Send("a", entry.command, at=PartitionId("absent"))])
     total = state.get(entry.command.counter, 0) + 1
     return Applied(total, {entry.command.counter: total})
 

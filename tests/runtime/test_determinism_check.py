@@ -154,7 +154,7 @@ import asyncio
 import msgspec
 from ropewalk import Applied, Service
 from ropewalk.core.machine import Saved
-from ropewalk.runtime.determinism_check import SecondOpinion
+from ropewalk.runtime.determinism_check import DeterminismChecker
 
 class Come(msgspec.Struct, tag=True):
     buyer: str
@@ -167,7 +167,7 @@ hall = Service.keyed("hall", commands=Come, value=str, apply=apply)
 async def main():
     with open("runs", "a") as runs:
         runs.write("once ")
-    opinion = SecondOpinion(hall)
+    opinion = DeterminismChecker(hall)
     opinion.begin(hall.places[0], Saved({}))
     opinion.close()
     print(opinion.unavailable or "judged")

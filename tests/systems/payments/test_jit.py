@@ -81,8 +81,8 @@ def test_a_damaged_file_is_compiled_anew(sources: Path, tmp_path: Path) -> None:
 
 def test_two_processes_at_once_leave_one_whole_file(sources: Path, tmp_path: Path) -> None:
     program = (
-        "import sys; from pathlib import Path; from ropewalk.systems.payments import compiling;"
-        f"compiling.LEDGER = Path({str(sources)!r}); sys.path.insert(0, {str(sources)!r});"
+        "import sys; from pathlib import Path; from ropewalk.systems.payments import jit;"
+        f"jit.LEDGER = Path({str(sources)!r}); sys.path.insert(0, {str(sources)!r});"
         "from program import answer; print(answer(1))"
     )
     command = [sys.executable, "-B", "-c", program]

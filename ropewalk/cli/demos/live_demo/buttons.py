@@ -18,6 +18,7 @@ from starlette.types import Receive, Scope, Send
 
 from ropewalk.errors import Rejected
 from ropewalk.http.public_urls import is_forwarded
+from ropewalk.net.urls import is_local_host
 
 
 class Buttons:
@@ -42,8 +43,9 @@ class Buttons:
     def _respond(self, request: Request) -> Response:
         if request.method != "POST":
             return Response(status_code=HTTPStatus.METHOD_NOT_ALLOWED, headers={"allow": "POST"})
+        is_from_here = is_local_host(request.url.hostname or "") and not is_forwarded(request.scope)
         # The exact origin rules out other sites, rebound DNS names, and pages on other local ports.
-        if is_forwarded(request.scope) or request.headers.get("origin") not in self._origins:
+        if not is_from_here or request.headers.get("origin") not in self._origins:
             refusal = "The buttons work only on the demonstration's machine, at the link that it has printed."
             return PlainTextResponse(refusal, HTTPStatus.FORBIDDEN)
         action, _, node = request.scope["path"].removeprefix("/").partition("/")

@@ -51,7 +51,9 @@ def test_a_title_is_published_listed_played_and_removed(service: Running, folder
 
 
 def test_a_publisher_is_warned_of_tags_that_players_do_not_get(service: Running, folder: Path) -> None:
-    (folder / "hd/index.m3u8").write_text(LIST.replace("#EXTINF", "#EXT-X-SERVER-CONTROL:CAN-BLOCK-RELOAD=YES\n#EXTINF"))
+    (folder / "hd/index.m3u8").write_text(
+        LIST.replace("#EXTINF", "#EXT-X-SERVER-CONTROL:CAN-BLOCK-RELOAD=YES\n#EXTINF")
+    )
     done = ropewalk("media", "publish", str(folder), "--name", "warned", "--url", service.url)
     assert done.returncode == 0, done.stderr
     assert done.stderr == "Warning: Players don't get these tags of hd/index.m3u8: #EXT-X-SERVER-CONTROL.\n"

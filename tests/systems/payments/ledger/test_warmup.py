@@ -7,7 +7,7 @@ PROGRAM = """
 import numpy as np
 from numba.core.dispatcher import Dispatcher
 import gc
-from ropewalk.storage.memory import MemoryShelf
+from ropewalk.storage.memory import MemorySegmentStore
 from ropewalk.systems.payments.ledger.ledger import Ledger
 from ropewalk.systems.payments.ledger.warmup import warm_up, warm_up_creating, warm_up_the_rest
 from tests.systems.payments.ledger.both import Both
@@ -19,8 +19,8 @@ def signatures():
     return {(names[each], str(signature)) for each in made for signature in each.signatures}
 
 warm_up_creating()
-warm_up_the_rest(Ledger(MemoryShelf()))
-warm_up(Ledger(MemoryShelf()))
+warm_up_the_rest(Ledger(MemorySegmentStore()))
+warm_up(Ledger(MemorySegmentStore()))
 before = signatures()
 both = Both(segment_rows=65_536)
 both.create_accounts(Account(id=1, ledger=1, code=1), Account(id=2, ledger=1, code=1))
