@@ -14,7 +14,7 @@ from typing import Any, Final
 from starlette.requests import Request as HttpRequest
 from starlette.responses import Response
 
-from ropewalk.http import IgnoredElement, add_warning_headers, parse_warning_headers, report_ignored
+from ropewalk.http import IgnoredElement, add_warning_headers, header, parse_warning_headers, report_ignored
 from ropewalk.runtime import ServiceHandle
 from ropewalk.systems.clinical.consents import has_foreign_policy
 from ropewalk.systems.clinical.fhir.codec import Resource, read_roughly
@@ -68,8 +68,8 @@ def ignored_in_document(bundle: Resource) -> list[Problem]:
 
 def ignored_in_request(http: HttpRequest, does: str) -> list[Problem]:
     """Return the warnings about the headers and the query of a request for the FHIR interaction `does`."""
-    headers, warnings = http.headers, list[Problem]()
-    if any(_OTHER_VERSION.search(headers.get(name, "")) for name in ("content-type", "accept")):
+    warnings: list[Problem] = []
+    if any(_OTHER_VERSION.search(header(http, name) or "") for name in (b"content-type", b"accept")):
         warnings.append(_warning("fhirVersion", "This server reads and writes only FHIR 4.0."))
     if http.scope["query_string"]:
         warnings += ignored_parameters(unread_parameters(http, does))

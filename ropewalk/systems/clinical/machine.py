@@ -592,6 +592,8 @@ class ClinicalMachine(SiteMachine, ReportingMachine):
         self._site_name = site_of(site)
         self._shelf = shelf
         self._time_ms = 0
+        self._has_consents: bool | None = None
+        """Cached until the state changes, since each request that names nobody asks for it."""
         self.trail = Journal(
             shelf, Line, name="trail", piece=_TRAIL_PIECE, subject=lambda _: (), moment=lambda _: (0, 0)
         )
@@ -602,10 +604,15 @@ class ClinicalMachine(SiteMachine, ReportingMachine):
     def apply(self, batch: Batch) -> Outcome:
         """Apply a record, and add its requests to the audit trail."""
         self._time_ms = batch.time_ns // _MS
+        self._has_consents = None
         return super().apply(batch)
 
     def read(self, query: bytes) -> bytes:
         """Run a query, including those for audit trail lines, requests to review, and consent denials."""
+        if query == ASK_HAS_CONSENTS:
+            if self._has_consents is None:
+                self._has_consents = any(consent_index.keys_with(self.values, consent_index.CONSENT))
+            return encode_value(self._has_consents)
         if query.startswith(ASK_DENYING):
             keys, others, access = msgspec.msgpack.decode(
                 query.removeprefix(ASK_DENYING), type=tuple[list[str], list[str], Access]
@@ -633,8 +640,6 @@ class ClinicalMachine(SiteMachine, ReportingMachine):
             changes = [identities.membership_change(self.values, *each, time_ms) for each in writes.items()]
             own = sorted(identities.affiliations(self.values, who, time_ms))
             return encode_value((own, [each for each in changes if each is not None]))
-        if query == ASK_HAS_CONSENTS:
-            return encode_value(any(consent_index.keys_with(self.values, consent_index.CONSENT)))
         if query.startswith(ASK_HOMES):
             keys, values = msgspec.msgpack.decode(query.removeprefix(ASK_HOMES), type=list[str]), self.values
             return encode_value([homes.home_of(values, key) for key in keys])
@@ -672,6 +677,7 @@ class ClinicalMachine(SiteMachine, ReportingMachine):
 
     def load(self, parts: Mapping[str, bytes | memoryview]) -> None:
         """Restore from a snapshot."""
+        self._has_consents = None
         if "table" in parts:
             # Releases up to 0.2.0 kept the records in chunks. They move into the ordered store one by one.
             super().load({**parts, "items": encode_value([])})

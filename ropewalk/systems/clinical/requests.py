@@ -533,7 +533,9 @@ class FhirRequest:
 def _check_supported(http: HttpRequest, does: str) -> None:
     """Raise Refused if a write asks for a condition or a further effect that it would not have."""
     unread = unread_parameters(http, does) if http.scope["query_string"] else ()
-    if problems := unsupported_in_write(http.method, http.headers, unread, type_=http.path_params.get("type", "")):
+    # `http.headers` searches all headers for each name. As there, the first of a repeated one counts.
+    headers = {name.decode("latin-1"): value.decode("latin-1") for name, value in reversed(http.scope["headers"])}
+    if problems := unsupported_in_write(http.method, headers, unread, type_=http.path_params.get("type", "")):
         raise Refused(HTTPStatus.BAD_REQUEST, problems)
 
 

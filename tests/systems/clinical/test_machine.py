@@ -14,7 +14,7 @@ from ropewalk.storage.files import FileSegmentStore
 from ropewalk.storage.memory import MemorySegmentStore
 from ropewalk.storage.segment_store import SegmentStore
 from ropewalk.systems.clinical.audit_trail import Audited, Trail, asking_trail, line_of
-from ropewalk.systems.clinical.machine import ASK_HOMES, VERSION
+from ropewalk.systems.clinical.machine import ASK_HAS_CONSENTS, ASK_HOMES, VERSION
 from ropewalk.systems.clinical.messages import (
     Asked,
     Command,
@@ -75,6 +75,15 @@ def test_what_was_saved_on_a_disk_is_read_in_memory(tmp_path: Path) -> None:
     trails = [decode_value(each.read(asking_trail(0, 100)), Trail) for each in (here, there)]
     assert trails[0] == trails[1]
     assert trails[0].count == len([each for each in COMMANDS if not isinstance(each, Preserve)])
+
+
+def test_a_first_consent_is_known_at_once_after_a_write_or_a_snapshot() -> None:
+    written, loaded = machine(MemorySegmentStore()), machine(MemorySegmentStore())
+    assert [decode_value(each.read(ASK_HAS_CONSENTS), bool) for each in (written, loaded)] == [False, False]
+    write = Write(WHO, (change_of(consent(denies=WHO.who), "1"),))
+    written.apply(Batch(Position(1), 10**9, [Request(NO_ID, encode_message(write))]))
+    loaded.load(written.save().parts)
+    assert [decode_value(each.read(ASK_HAS_CONSENTS), bool) for each in (written, loaded)] == [True, True]
 
 
 def test_the_newest_emergencies_are_found_without_the_others() -> None:
