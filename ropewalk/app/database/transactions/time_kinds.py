@@ -54,9 +54,11 @@ def _check(
         # The two kinds have neighbouring tags, whose order `descending` reverses.
         other = own[0] + (1 if is_naive != fields[-1][1] else -1)
         local = transaction.store.below if transaction.view is None else transaction.view.local
-        if _has_tag(local, start, own[0]) or (group and _begins_with(local, prefix, fields, own[0])):
+        is_usual = _has_tag(local, start, own[0]) or (bool(group) and _begins_with(local, prefix, fields, own[0]))
+        # Only a partition without such rows reads the others.
+        if is_usual or _has_tag(transaction.store.below, start, own[0]):
             known = table.time_kinds[index, name] = is_naive
-        elif _has_tag(transaction.store, start, other) and not _has_tag(transaction.store.below, start, own[0]):
+        elif _has_tag(transaction.store, start, other):
             has, given = ("with", "none") if is_naive else ("without", "one")
             detail = f"{table.definition.name}.{name} has datetimes {has} a time zone, but this one has {given}."
             raise Refuse("invalid_key", f"{detail} Convert the value, or all rows in a migration.", 422)

@@ -121,6 +121,11 @@ class Story(AppSimulation):
         [reply] = await self.submit([(id_ or uuid4().bytes, call)], deadline_s=deadline_s)
         return msgspec.json.decode(value_in(reply))
 
+    async def fill(self):
+        """Give each partition a row, since its first indexed datetime is compared with those of all partitions."""
+        for keys in KEYS:
+            await self.call(put, keys[-1], keys[-1])
+
     async def retried(self, *call):
         id_ = uuid4().bytes
         for _ in range(100):
@@ -164,6 +169,7 @@ def test_a_crash_at_any_record_loses_and_repeats_nothing():
 
 def test_a_partition_that_is_down_delays_only_the_commands_that_need_it_or_its_locked_rows():
     async def story(s):
+        await s.fill()
         s.links.cut.add(("rows/1", "rows/2"))
         s.begin(add, C[0], [B[0]])
         await seconds_pass(0.1)
@@ -184,6 +190,7 @@ def test_a_partition_that_is_down_delays_only_the_commands_that_need_it_or_its_l
 
 def test_a_command_that_waits_for_a_partition_that_is_down_yields_its_other_locks():
     async def story(s):
+        await s.fill()
         s.take_down(2)
         delayed = s.begin(add, A[0], [B[0], C[0]])
         await seconds_pass(0.1)
@@ -196,6 +203,7 @@ def test_a_command_that_waits_for_a_partition_that_is_down_yields_its_other_lock
 
 def test_calls_for_a_partition_that_is_down_do_not_fill_the_outbox():
     async def story(s):
+        await s.fill()
         s.take_down(2)
         for key in C[:30]:
             with pytest.raises(NotAccepted, match="partition 2"):
@@ -211,6 +219,7 @@ def test_calls_for_a_partition_that_is_down_make_room_for_others_that_must_wait(
     monkeypatch.setattr(locking_runner, "WAITING_COMMANDS_MAX", 8)
 
     async def story(s):
+        await s.fill()
         s.take_down(2)
         delayed = [s.begin(add, A[0], [C[0]]) for _ in range(8)]
         await seconds_pass(0.1)
@@ -336,6 +345,7 @@ def test_a_random_scan_ends_though_each_run_draws_another_range(monkeypatch):
 @pytest.mark.parametrize("failovers", [0, 5])
 def test_waiting_timers_run_once_in_order_unless_they_are_cancelled(failovers):
     async def story(s):
+        await s.fill()
         s.take_down(2)
         await s.call(later, A[0], "add", [A[0], C[0]])
         cancelled = await s.call(later, A[0], "add", [B[0], C[0]])
@@ -371,6 +381,7 @@ def test_only_a_timer_that_fails_on_the_real_rows_is_a_dead_letter():
 
 def test_a_leader_that_stops_lets_its_waiting_calls_be_retried():
     async def story(s):
+        await s.fill()
         s.take_down(2)
         delayed = s.begin(add, A[0], [B[0], C[0]])
         await seconds_pass(0.1)
