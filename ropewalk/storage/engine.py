@@ -78,6 +78,8 @@ class Engine(Protocol):
     An engine whose logs are shared between processes (`SharedLog`) also has a `switchboard`: the RPC transport with
     which they reach a partition's leader (`ropewalk.net.rpc`).
 
+    An engine stores the identity of its data in its `identity_register`: see `ropewalk.storage.identity`.
+
     An engine may have `warnings`, a sequence of texts about problems that need an operator. They are read for every
     request to `/health`: see `ropewalk.runtime.cluster.Cluster.warnings`.
     """

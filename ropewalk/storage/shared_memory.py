@@ -20,6 +20,7 @@ from ropewalk.errors import OutcomeUnknown
 from ropewalk.net.resilience.outcomes import Unreachable
 from ropewalk.net.rpc import Handler
 from ropewalk.storage.engine import Storage
+from ropewalk.storage.identity import MemoryRegister
 from ropewalk.storage.memory import MemoryLog, MemorySegmentStore, MemorySnapshots
 from ropewalk.storage.snapshots import StoredSnapshots
 
@@ -35,6 +36,7 @@ class SharedMemory:
         self.switchboard = MemoryRpcTransport()
         self.roster: dict[str, bytes] = {}
         self.home_regions = 0, b""
+        self.identity_register = MemoryRegister()
         self.numbers = count(1)
 
     def engine(self) -> "SharedMemoryEngine":
@@ -99,6 +101,7 @@ class SharedMemoryEngine:
         self._shared = shared
         self.member = f"member-{next(shared.numbers)}"
         self.switchboard: Final = shared.switchboard
+        self.identity_register = shared.identity_register
 
     async def open(self, service: str, partition: int) -> Storage:
         """Open this process's storage for a partition."""

@@ -23,6 +23,7 @@ from ropewalk.host.threads import WorkThread
 from ropewalk.storage.engine import Storage
 from ropewalk.storage.files import FileSegmentStore, FileSnapshots, FolderLock, usable
 from ropewalk.storage.high_water_mark import RESULTS_BYTES_MAX, Mark
+from ropewalk.storage.identity import FolderRegister
 from ropewalk.storage.log import LogRecord, Trimmed
 
 LOG = logging.getLogger("ropewalk")
@@ -287,6 +288,7 @@ class SqliteEngine:
     def __init__(self, folder: Path) -> None:
         self._folder = folder
         self._lock = FolderLock(folder)
+        self.identity_register = FolderRegister(folder)
         self._opened: dict[tuple[str, int], AsyncExitStack] = {}
 
     @property

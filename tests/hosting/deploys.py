@@ -407,7 +407,7 @@ async def _check_cluster(deploys, log_ends):
     wait = Wait("`ropewalk status --check` to pass")
     while await platform.run(deploys.current, "status", "--check", "--url", url):
         await wait.pause(1)
-    oldest = "SELECT log, min(position) FROM ropewalk.records GROUP BY log"
+    oldest = "SELECT log, min(position) FROM ropewalk.records WHERE log > 0 GROUP BY log"
     wait = Wait(f"the logs to be trimmed through {log_ends}")
     while any(position <= log_ends.get(log, 0) for log, position in deploys.rows(oldest)):
         await wait.pause(1)

@@ -13,6 +13,7 @@ import shutil
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import ExitStack, suppress
+from functools import partial
 from pathlib import Path
 
 import click
@@ -39,6 +40,7 @@ from ropewalk.runtime.service import Service
 from ropewalk.runtime.shared_node import sockets_in
 from ropewalk.runtime.stored_companions import with_stored_companions
 from ropewalk.storage.files import exchange
+from ropewalk.storage.identity import FolderRegister, update_record
 from ropewalk.storage.sqlite import SqliteEngine, open_folder, partitions_in
 
 _SETTLE_S = 60.0
@@ -156,6 +158,8 @@ async def _split(name: str, folder: Path, partitions: int, *, on_part: Callable[
                 together, source, target, partitions=partitions, on_part=on_part, after=after
             )
         _copy_others(folder, copy)
+        register = FolderRegister(copy)
+        await update_record(register, partial(msgspec.structs.replace, origin=register.origin()))
         shutil.copymode(folder, copy)
         os.sync()
         # On macOS, only this flushes the drive's cache.

@@ -59,7 +59,7 @@ from ropewalk.storage.nats.connection import (
 from ropewalk.storage.nats.failover_log import NatsFailoverLog, NatsSingleLog
 from ropewalk.storage.nats.log import Names, is_there, names_of, second_of
 from ropewalk.storage.nats.reports import AccountReport, Monitors, RaftGroup, ServerReport, server_warnings
-from ropewalk.storage.nats.retention import Members
+from ropewalk.storage.nats.retention import HOMES, IDENTITY, Members
 from ropewalk.storage.nats.rpc import NatsRpcTransport
 from ropewalk.storage.nats.security import OPTIONS, Security
 from ropewalk.storage.nats.streams import NO_STREAM, TooFewServers, warn_of_absent_replicas
@@ -166,6 +166,7 @@ class NatsEngine:
             capacity=self._capacity,
             prefix=self._prefix,
         )
+        self.identity_register = _NatsRegister(self._members, self._connected)
 
     @property
     def folder(self) -> Path:
@@ -264,11 +265,11 @@ class NatsEngine:
 
     async def read_home_regions(self) -> tuple[int, bytes]:
         """Return the version and the document of the home regions."""
-        return await _patiently(self._members.read_home_regions)
+        return await _patiently(partial(self._members.read_document, HOMES))
 
     async def write_home_regions(self, document: bytes, after: int) -> int | None:
         """Replace version `after` of the home regions. Return the new version, or None on a conflict."""
-        return await self._members.write_home_regions(document, after)
+        return await self._members.write_document(HOMES, document, after)
 
     async def remove_member(self, member: str) -> None:
         """Delete another node's roster entry, and its holds on all logs."""
@@ -448,6 +449,24 @@ class NatsEngine:
                 self._unverified.append(str(error))
             self._unverified.remove(unverified)
             return
+
+
+class _NatsRegister:
+    """The `IdentityRegister` of a namespace."""
+
+    def __init__(self, members: Members, connected: Callable[[], Awaitable[Connection]]) -> None:
+        self._members, self._connected = members, connected
+
+    async def read(self) -> bytes:
+        return (await self._read())[1]
+
+    async def swap(self, old: bytes, new: bytes) -> bool:
+        version, stored = await self._read()
+        return stored == old and await self._members.write_document(IDENTITY, new, version) is not None
+
+    async def _read(self) -> tuple[int, bytes]:
+        await self._connected()
+        return await _patiently(partial(self._members.read_document, IDENTITY))
 
 
 async def _patiently(act: Callable[[], Awaitable[T]]) -> T:

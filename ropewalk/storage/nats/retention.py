@@ -34,8 +34,9 @@ _GONE_S: Final = 86_400
 _ROSTER: Final = "roster"
 """The subject token of roster entries. The stream names of logs all contain an underscore."""
 
-_HOMES: Final = "home-regions"
-"""The subject token of the home regions. No member's name follows it, so removing a member never deletes them."""
+HOMES: Final = "home-regions"
+IDENTITY: Final = "identity"
+"""The subject tokens of documents. No member's name follows them, so removing a member never deletes one."""
 
 _NO_MESSAGE: Final = 10037
 _WRONG_SEQUENCE: Final = (10071, 10164)
@@ -164,24 +165,24 @@ class Members:
         if error := msgspec.json.decode(answer.data).get("error"):
             raise NotAccepted(f"NATS does not store this node's entry in the roster: {error['description']}")
 
-    async def read_home_regions(self) -> tuple[int, bytes]:
-        """Return the version and the document of the home regions."""
+    async def read_document(self, name: str) -> tuple[int, bytes]:
+        """Return the version and the content of one of the cluster's documents."""
         connection = await self._connected()
         await self._create(connection)
-        return await self._last(connection, f"{self._subject}.{_HOMES}")
+        return await self._last(connection, f"{self._subject}.{name}")
 
-    async def write_home_regions(self, document: bytes, after: int) -> int | None:
-        """Replace version `after` of the home regions. Return the new version, or None on a conflict."""
+    async def write_document(self, name: str, document: bytes, after: int) -> int | None:
+        """Replace version `after` of a document. Return the new version, or None on a conflict."""
         connection = await self._connected()
         await self._create(connection)
         headers = {"Nats-Expected-Last-Subject-Sequence": str(after)}
-        response = await connection.request(f"{self._subject}.{_HOMES}", document, headers=headers)
+        response = await connection.request(f"{self._subject}.{name}", document, headers=headers)
         answer = msgspec.json.decode(response.data)
         if "error" not in answer:
             return int(answer["seq"])
         if answer["error"].get("err_code") in _WRONG_SEQUENCE:
             return None
-        raise NotAccepted(f"NATS does not store the home regions: {answer['error']['description']}")
+        raise NotAccepted(f"NATS does not store the {name.replace('-', ' ')}: {answer['error']['description']}")
 
     async def servers(self) -> RaftGroup:
         """Return the Raft group of the stream that stores the retention positions."""

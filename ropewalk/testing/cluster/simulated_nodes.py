@@ -220,6 +220,7 @@ class _Engine:
         self.switchboard: RpcTransport = _RpcTransport(cluster, node)
         self._own = cluster.shared.engine()
         self._own.member = self.member
+        self.identity_register = self._own.identity_register
         self._node = node
         self._network = cluster.network
         self._random = cluster.random
