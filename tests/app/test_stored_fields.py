@@ -125,8 +125,8 @@ def test_a_stored_split_step_says_whether_its_partition_is_ready():
 def test_a_stored_answer_reaches_only_a_run_that_was_started_before_it():
     """A journal's values with an answer to order:7 by its id, which another app issued at the time 20."""
     state = decode_value(sample("answer"), dict[str, Value])
-    assert claim(state, "order:7", Issued("shop", 19))[0] == [Answer("order:7", "paid", 5)]
-    assert claim(state, "order:7", Issued("shop", 21))[0] == []
+    assert claim(state, "order:7", Issued("shop", 19), is_reused=False)[0] == [Answer("order:7", "paid", 5)]
+    assert claim(state, "order:7", Issued("shop", 21), is_reused=True)[0] == []
 
 
 def test_the_stored_origin_of_a_linked_call_gives_its_job_the_same_key():

@@ -29,6 +29,7 @@ def submitted(partition, requests, start_task=asyncio.create_task):
 @pytest.mark.usefixtures("usual_bounds")
 def test_a_command_that_waits_for_a_lock_does_not_hold_back_the_replies_of_its_batch():
     async def story(s):
+        await s.fill()
         s.take_down(2)
         calls = [add.call_from(msgspec.json.encode({"home": A[0], "keys": [key]})) for key in (C[0], A[0], C[1])]
         _, outcomes = submitted(s.leader(0), [Request(uuid4().bytes, msgspec.msgpack.encode(each)) for each in calls])

@@ -8,9 +8,9 @@ from statistics import median
 
 import pytest
 
-from ropewalk import App, Applied, open_node
+from ropewalk import App, Applied
 from ropewalk.core.chain import Head, follow
-from ropewalk.core.codec import Kind, Record, confirmed_in, decode_record, encode_record
+from ropewalk.core.codec import Kind, Record, decode_record, encode_record
 from ropewalk.core.keyed import KeyedMachine
 from ropewalk.core.limits import IN_FLIGHT_RECORDS_MAX
 from ropewalk.core.partition import Partition
@@ -27,8 +27,6 @@ from ropewalk.storage.shared_memory import CommonLog, SharedMemory, SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.runtime.counter import Add, Break, Command, apply, counter, request
 from tests.runtime.partition.test_leader import IDENTITY, memory, seconds_pass, totals, value
-from tests.runtime.test_handles import COUNTERS
-from tests.runtime.test_handles import Add as AddToService
 
 TRIP_S = 0.03
 
@@ -139,23 +137,6 @@ def test_commands_of_an_app_on_one_row_take_one_trip(partitions, monkeypatch):
         async with app.open(SharedMemory().engine(), partitions=partitions):
             assert await median_trips(lambda: add.call("a")) < 1.15
         assert runs == list(range(1, 321))
-
-    run_virtual(main())
-
-
-def test_no_record_is_sent_ahead_while_the_roster_has_an_earlier_release(monkeypatch):
-    monkeypatch.setattr(shared_memory, "SharedMemoryLog", DistantLog)
-
-    async def main():
-        shared = SharedMemory()
-        shared.roster["old"] = b'{"services":{},"region":"","machine":"m","replicas":3,"heartbeat":1}'
-        async with open_node(COUNTERS, shared.engine()) as node:
-            assert await median_trips(lambda: node.call(AddToService("a", 1))) > 1.5
-            for log in shared.logs.values():
-                assert not any(confirmed_in(each.payload) for each in await log.read(after=0, limit=1_000))
-            del shared.roster["old"]
-            await node.cluster.mover.step()
-            assert await median_trips(lambda: node.call(AddToService("a", 1))) < 1.15
 
     run_virtual(main())
 

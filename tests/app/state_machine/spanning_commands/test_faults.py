@@ -125,6 +125,7 @@ class Story(AppSimulation):
         """Give each partition a row, since its first indexed datetime is compared with those of all partitions."""
         for keys in KEYS:
             await self.call(put, keys[-1], keys[-1])
+        await self.settle()
 
     async def retried(self, *call):
         id_ = uuid4().bytes

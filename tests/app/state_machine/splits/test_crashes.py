@@ -71,6 +71,7 @@ def test_contended_calls_are_serializable_during_a_split_with_faults(seed):
 
 def test_a_pause_that_a_partition_misses_ends_and_is_not_repeated_until_it_is_back():
     async def story(s):
+        await s.fill()
         s.links.cut.add(("rows/1", "rows/2"))
         await s.begin_split(partitions=4)
         await seconds_pass(1)
