@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from ropewalk.app.database.transactions.history import Version
     from ropewalk.app.database.transactions.range_totals import GroupTotal
     from ropewalk.app.database.transactions.tables import Index, Page, Rows, Table, UniqueIndex
+    from ropewalk.app.database.transactions.word_indexes import WordIndex
     from ropewalk.app.errors import AppUsageError, Refuse
     from ropewalk.app.testing import AppTest
 else:
@@ -53,6 +54,7 @@ __all__ = [
     "Table",
     "UniqueIndex",
     "Version",
+    "WordIndex",
     "Workflow",
     "WorkflowRun",
 ]

@@ -20,6 +20,15 @@ KEY_BYTES_MAX: Final = 2_048
 ELEMENT_ENTRIES_BYTES_MAX: Final = 256 * 1_024
 """Size of one row's entries in an index with `each`. An entry has its values, and the row's key twice."""
 
+WORD_ENTRIES_BYTES_MAX: Final = 768 * 1_024
+"""The same for an index with `words`: 15,000 distinct words if its key is a number. One command must write them."""
+
+WORD_CHARS_MAX: Final = 64
+"""Characters of a word that an index stores and a search compares, so that encoded data in a text fits a key."""
+
+SEARCH_WORDS_MAX: Final = 256
+"""Distinct words in one search. Each is a range of the index."""
+
 TOTALS_FIELDS_MAX: Final = 64
 """Fields in the `totals` of one index. Each of its entries has their amounts. Stored totals depend on this number."""
 

@@ -102,10 +102,10 @@ async def _listing(desk: Desk, asked: Asked) -> Shown:
             indexes = [
                 el(
                     "div",
-                    el("a", index, href=link("tables", app, name, index=index)),
-                    None if is_ready else " (building)",
+                    each.name if each.words else el("a", each.name, href=link("tables", app, name, index=each.name)),
+                    None if ready[each.name] else " (building)",
                 )
-                for index, is_ready in ready.items()
+                for each in definition.indexes
             ]
             title = el("a", name, href=link("tables", app, name))
             rows.append((title, ", ".join(definition.key), indexes or DASH, number(size.rows)))
@@ -117,7 +117,8 @@ async def _listing(desk: Desk, asked: Asked) -> Shown:
 async def _rows(desk: Desk, asked: Asked, node: Node, code: Registry) -> Shown:
     name = asked.path[1]
     definition, chosen = code.tables[name], asked.get("index")
-    index = next((each for each in definition.indexes if each.name == chosen), None)
+    browsed = [each for each in definition.indexes if not each.words]
+    index = next((each for each in browsed if each.name == chosen), None)
     if chosen not in ("", DELETED) and index is None:
         raise not_found(f"{definition.name} has no index {chosen!r}.")
     # A cursor is a position among the entries of one definition of the index.
@@ -155,7 +156,7 @@ async def _rows(desk: Desk, asked: Asked, node: Node, code: Registry) -> Shown:
         return link("tables", *asked.path, **query)
 
     query = {"index": chosen, **{f"v{at}": text for at, text in enumerate(texts)}}
-    tabs = {"By key": address(), **{each.name: address(index=each.name) for each in definition.indexes}}
+    tabs = {"By key": address(), **{each.name: address(index=each.name) for each in browsed}}
     if size.has_history:
         tabs["Deleted rows"] = address(index=DELETED)
     tab = {"": "By key", DELETED: "Deleted rows"}.get(chosen, chosen)

@@ -159,7 +159,7 @@ def begins_with_key(space: Keyspace) -> bool:
     if space.index is None or space.table is None:
         return True
     index = space.index.definition
-    return index.key is None and index.fields[0][0] == space.table.definition.key[0]
+    return index.key is None and bool(index.fields) and index.fields[0][0] == space.table.definition.key[0]
 
 
 def is_spread(table: TableDefinition, index: IndexDefinition) -> bool:

@@ -20,12 +20,14 @@ class _Index(Protocol):
     key: Callable[[Any], Any] | None
     where: Callable[[Any], Any] | None
     is_unique: bool
-    each: str | None
     totals: Sequence[str] | None
     sorted_by: int
 
     @property
     def omits_none(self) -> bool: ...
+
+    @property
+    def has_elements(self) -> bool: ...
 
 
 def key_encoder(key: Sequence[str]) -> Callable[[Any], bytes]:
@@ -41,11 +43,11 @@ def entries_encoder(
 ) -> Callable[[Any, bytes], list[bytes | None]]:
     """Return the function that gives a row's entry in each index, or None, for it and its encoded key.
 
-    An index with `each` has None there. Its entries are at the end of the list.
+    An index with `each` or `words` has None there. Its entries are at the end of the list.
     """
     lines = ["def entries_of(row, key):", f" entries = {[None] * len(indexes)}"]
     for number, (index, prefix) in enumerate(zip(indexes, prefixes, strict=True)):
-        if index.each is not None:
+        if index.has_elements:
             continue
         lines.append(" if True:" if index.where is None else f" if where_{number}(row):")
         parts, present = [], []

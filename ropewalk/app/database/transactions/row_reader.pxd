@@ -13,7 +13,7 @@ cpdef tuple open_rows(definition, index)
 
 @cython.final
 cdef class RowReader:
-    cdef object _definition, _index
+    cdef object _definition, _index, _selected
     cdef list _positions
     cdef Transaction _transaction
     cdef PlannedTable _table

@@ -38,12 +38,19 @@ def open_rows(definition: TableDefinition, index: IndexDefinition | None) -> tup
 
 
 class RowReader:
-    """One scan of a table or index. It appends the position of each row to `positions`."""
+    """One scan of a table or index. It appends the position of each row to `positions`.
+
+    It takes the range's pages from the store, or from `selected` if that is given.
+    """
 
     def __init__(
-        self, definition: TableDefinition, index: IndexDefinition | None, positions: list[bytes] | None
+        self,
+        definition: TableDefinition,
+        index: IndexDefinition | None,
+        positions: list[bytes] | None,
+        selected: Iterator[list[tuple[bytes, bytes]]] | None = None,
     ) -> None:
-        self._definition, self._index, self._positions = definition, index, positions
+        self._definition, self._index, self._positions, self._selected = definition, index, positions, selected
 
     def rows(
         self, keys: Keys, first: int, reverse: bool, is_loop: bool, after_page: Callable[[], None]
@@ -54,7 +61,10 @@ class RowReader:
         start, stop, gaps = keys
         skipped, expires = len(prefix), bool(self._definition.expires_by)
         store, pacer = self._transaction.store, self._transaction.pacer
-        if is_loop and self._transaction.id is not None:
+        is_frozen = is_loop and self._transaction.id is not None
+        if self._selected is not None:
+            found = iter([*self._selected]) if is_frozen else self._selected
+        elif is_frozen:
             found = store.frozen_pages(prefix + start, prefix + stop, first=first, reverse=reverse)
         else:
             rows_max = 0 if pacer is None else pacer.page_rows
