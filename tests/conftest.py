@@ -45,6 +45,14 @@ def caplog(caplog, monkeypatch):
 
 
 @pytest.fixture
+def no_event_period(monkeypatch):
+    """Keep the events that leave memory only for known readers, as if their seven days were over."""
+    from ropewalk.storage import event_history
+
+    monkeypatch.setattr(event_history, "DEFAULT_KEPT", event_history.UNTIL_READ)
+
+
+@pytest.fixture
 def table_options(monkeypatch):
     """Store schemas as release 0.9.0 did, so that a deploy may begin a table's `renamed`, `dropped` or `upgrade`."""
     from ropewalk.app.database.store.schema import Schema

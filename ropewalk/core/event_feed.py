@@ -5,8 +5,8 @@ pace, recognizes duplicates, and can restart at any retained event.
 
 Promise:    events are numbered from 1 without a gap, in the order of what caused them; the same records give the same
             events in every replica.
-Not given:  that an event is kept for ever: the oldest go when there are more than `core.limits` allows, unless a
-            reader needs them, or the service keeps `older` ones (`ropewalk.storage.event_history`).
+Not given:  that an event is kept for ever: the oldest leave memory when there are more than `core.limits` allows, and
+            stay in the `older` ones for a period, and while a reader needs them (`ropewalk.storage.event_history`).
 Checked by: tests/core/test_event_feed.py
 """
 
@@ -18,12 +18,12 @@ from typing import Final, Protocol
 import msgspec
 
 from ropewalk.core.event_readers import ReaderTable
-from ropewalk.core.limits import EVENTS_BYTES_KEPT, EVENTS_KEPT
+from ropewalk.core.limits import EVENTS_BACKLOG_BYTES_MAX, EVENTS_BYTES_KEPT, EVENTS_KEPT
 from ropewalk.core.machine import Event
 from ropewalk.errors import Rejected
 
 _SHARE_STORED: Final = 4
-"""Events are archived when they reach 1/4 of the in-memory limit: 4 MiB takes a few milliseconds."""
+"""A blob has about 1/4 of the in-memory limit: 4 MiB takes a few milliseconds."""
 
 
 class NumberedEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -44,7 +44,7 @@ class EventArchive(Protocol):
 
     @property
     def last(self) -> int:
-        """The number of the newest event that was added."""
+        """The number up to which no event needs to be added."""
         ...
 
     @property
@@ -53,8 +53,13 @@ class EventArchive(Protocol):
         ...
 
     @property
-    def follows_readers(self) -> bool:
-        """True if it holds only the events that readers need. Otherwise it gets all, and keeps them for a time."""
+    def period_ns(self) -> int:
+        """How long an event stays even if no reader needs it."""
+        ...
+
+    @property
+    def bytes_max(self) -> int:
+        """The size beyond which the oldest events are deleted."""
         ...
 
     @property
@@ -66,16 +71,20 @@ class EventArchive(Protocol):
         """Estimate the stored size of a range of events."""
         ...
 
-    def release(self, through: int, *, bytes_max: int) -> None:
-        """Delete the blobs that end at or before an event, and the oldest beyond a size."""
+    def counted_through(self) -> int:
+        """Return the last event that counts towards `bytes_max`."""
+        ...
+
+    def release(self, through: int, *, now_ns: int) -> None:
+        """Delete the blobs that end by an event and are older than the period, and the oldest beyond `bytes_max`."""
         ...
 
     def add(self, events: Sequence[NumberedEvent]) -> None:
         """Append the next events."""
         ...
 
-    def forget(self, *, now_ns: int) -> None:
-        """Delete events that are past their retention time."""
+    def last_before(self, time_ns: int) -> int:
+        """Return the last event that a purge of those from before a time deletes, or 0."""
         ...
 
     def purge(self, *, before_ns: int, through: int) -> None:
@@ -98,15 +107,16 @@ class EventArchive(Protocol):
 class Feed:
     """One partition's events, oldest first. `older`, if set, archives those evicted from memory."""
 
-    def __init__(self, *, count_max: int = EVENTS_KEPT, bytes_max: int = EVENTS_BYTES_KEPT) -> None:
+    def __init__(
+        self, older: EventArchive | None = None, *, count_max: int = EVENTS_KEPT, bytes_max: int = EVENTS_BYTES_KEPT
+    ) -> None:
         self._count_max = count_max
         self._bytes_max = bytes_max
         self._kept: deque[NumberedEvent] = deque()
         self._bytes = 0
-        self._unstored = self._unstored_bytes = 0
-        """Count and size of the events that are not archived yet."""
-        self.older: EventArchive | None = None
-        self.readers = ReaderTable(self.backlog_bytes)
+        self.older = older
+        disk_bytes_max = EVENTS_BACKLOG_BYTES_MAX if older is None else older.bytes_max
+        self.readers = ReaderTable(self.counted_bytes, bytes_max=disk_bytes_max)
         self.last = 0
 
     @property
@@ -122,56 +132,45 @@ class Feed:
 
     def add(self, events: Sequence[Event], *, time_ns: int) -> None:
         """Number and append events, and evict the oldest beyond the limits."""
-        older = self.older
-        timed = None if older is None or older.follows_readers else older
         for event in events:
             self.last += 1
             self._kept.append(NumberedEvent(self.last, time_ns, event))
-            size = event.size
-            self._bytes += size
-            if timed is not None:
-                self._unstored += 1
-                self._unstored_bytes += size
-                if (
-                    self._unstored * _SHARE_STORED >= self._count_max
-                    or self._unstored_bytes * _SHARE_STORED >= self._bytes_max
-                ):
-                    timed.add(self._newest(self._unstored))
-                    self._unstored = self._unstored_bytes = 0
-        if timed is not None:
-            timed.forget(now_ns=time_ns)
-        elif older is not None and (self.readers.known or older.size):
+            self._bytes += event.size
+        is_full = len(self._kept) > self._count_max or self._bytes > self._bytes_max
+        if (older := self.older) is not None and (is_full or older.size or self.readers.known):
             self._evict_to(older, time_ns)
         while len(self._kept) > self._count_max or self._bytes > self._bytes_max:
             self._bytes -= self._kept.popleft().event.size
 
     def _evict_to(self, older: EventArchive, time_ns: int) -> None:
-        """Evict the events beyond the limits, and archive those that a reader needs."""
+        """Evict the events beyond the limits, and archive those that are within the period or that a reader needs."""
         kept, readers = self._kept, self.readers
         released = readers.release(time_ns) if readers.known else self.last
         # This comes first, or an event that is not archived would leave a gap.
-        older.release(released, bytes_max=readers.bytes_max)
-        safe = older.last if older.size else released
+        older.release(released, now_ns=time_ns)
+        archived, expired_ns = older.last, time_ns - older.period_ns
         while len(kept) > self._count_max or self._bytes > self._bytes_max:
-            if kept[0].number > safe:
+            first = kept[0]
+            if first.number > archived and (first.time_ns > expired_ns or first.number > released or older.size):
                 older.add(self._oldest_share())
-                older.release(released, bytes_max=readers.bytes_max)
-                safe = older.last
+                older.release(released, now_ns=time_ns)
+                archived = older.last
             self._bytes -= kept.popleft().event.size
         readers.measure(older.size, time_ns=time_ns)
 
     def _oldest_share(self) -> list[NumberedEvent]:
-        share, size = [], 0
-        for each in islice(self._kept, max(1, self._count_max // _SHARE_STORED)):
-            share.append(each)
-            size += each.event.size
-            if size * _SHARE_STORED >= self._bytes_max:
-                break
-        return share
+        fitting = min(self._count_max, len(self._kept) * self._bytes_max // max(1, self._bytes))
+        return list(islice(self._kept, max(1, fitting // _SHARE_STORED)))
 
     def backlog_bytes(self, after: int) -> int:
         """Estimate the size of the events after a number that are only on disk."""
         return 0 if self.older is None else self.older.size_between(after, self.oldest_in_memory - 1)
+
+    def counted_bytes(self, after: int) -> int:
+        """Estimate the part of `backlog_bytes` that counts towards the limit on disk."""
+        if self.older is None or after >= self.oldest_in_memory - 1:
+            return 0
+        return self.older.size_between(after, min(self.older.counted_through(), self.oldest_in_memory - 1))
 
     def behind(self, after: int, *, limit: int) -> list[NumberedEvent]:
         """Return up to `limit` events after number `after`. Raises Rejected if they are no longer retained.
@@ -193,8 +192,10 @@ class Feed:
         return self._newest(max(0, count))[:limit]
 
     def last_before(self, time_ns: int) -> int:
-        """Return a number up to which `purge` may forget events. It is exact if that event is in memory."""
-        return self.oldest_in_memory - 1 + sum(1 for _ in takewhile(lambda each: each.time_ns < time_ns, self._kept))
+        """Return the last event that `purge` forgets. If it forgets none, that is the one before the oldest."""
+        if count := sum(1 for _ in takewhile(lambda each: each.time_ns < time_ns, self._kept)):
+            return self.oldest_in_memory - 1 + count
+        return max(self.oldest - 1, 0 if self.older is None else self.older.last_before(time_ns))
 
     def purge(self, before_ns: int) -> None:
         """Forget the events from before a time."""
@@ -202,8 +203,6 @@ class Feed:
         while self._kept and self._kept[0].time_ns < before_ns:
             forgotten = self._kept.popleft()
             through, self._bytes = forgotten.number, self._bytes - forgotten.event.size
-        if self._unstored > len(self._kept):
-            self._unstored, self._unstored_bytes = len(self._kept), self._bytes
         if self.older is not None:
             self.older.purge(before_ns=before_ns, through=through)
 
@@ -226,6 +225,3 @@ class Feed:
         self._bytes = len(texts.encode()) + sum([len(each.data) + len(each.stamp) for each in events])
         if self.older is not None:
             self.older.load(older)
-        if self.older is not None and not self.older.follows_readers:
-            unstored = [each.event.size for each in kept if each.number > self.older.last]
-            self._unstored, self._unstored_bytes = len(unstored), sum(unstored)

@@ -1,6 +1,6 @@
 """The readers of a partition's events, whose cursors decide what is retained and when the source must slow down.
 
-    backlog on disk   0 ────── 1/8 ─────────────── 3/4 ────── all of `EVENTS_BACKLOG_BYTES_MAX`
+    backlog on disk   0 ────── 1/8 ─────────────── 3/4 ────── all of the limit on disk
                                warning             slowed     the oldest events are lost
 
 A cursor is the number of a mailbox sender that has no messages, so every release replicates and saves it. Such a
@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from ropewalk.core.limits import EVENTS_BACKLOG_BYTES_MAX, READER_ABSENT_S
+from ropewalk.core.limits import READER_ABSENT_S
 from ropewalk.core.mailbox import READERS
 
 _NUMBER_BITS: Final = 41
@@ -72,9 +72,9 @@ class ReaderState(msgspec.Struct):
 
 
 class ReaderTable:
-    """A partition's `known` readers. `backlog_of` returns the size of the events after a number that left memory."""
+    """A partition's `known` readers. `backlog_of` returns how much of `bytes_max` the events after a number take."""
 
-    def __init__(self, backlog_of: Callable[[int], int], *, bytes_max: int = EVENTS_BACKLOG_BYTES_MAX) -> None:
+    def __init__(self, backlog_of: Callable[[int], int], *, bytes_max: int) -> None:
         self._backlog_of = backlog_of
         self.bytes_max, self.warning_bytes, self._slowing_bytes = bytes_max, bytes_max // 8, bytes_max * 3 // 4
         self.known: dict[str, ReaderState] = {}

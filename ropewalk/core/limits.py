@@ -132,7 +132,10 @@ EVENTS_BYTES_KEPT: Final = 16 * 1_048_576
 """Total size of the events that a partition retains. They are in memory and in every snapshot."""
 
 EVENTS_BACKLOG_BYTES_MAX: Final = 1_024 * 1_048_576
-"""Maximum size of the older events that a partition keeps on disk for its readers, unless `events_kept` is set."""
+"""Maximum size of the older events that a partition keeps on disk, unless `events_kept` is set."""
+
+EVENTS_PERIOD_S: Final = 7 * 86_400
+"""How long a partition keeps events that no reader needs, unless `events_kept` is set."""
 
 READER_ABSENT_S: Final = 10
 """Time without progress after which a subscriber no longer slows its source."""

@@ -314,7 +314,7 @@ class Partition:
         if self.feed.readers.known:
             parts["readers"] = self.feed.readers.save()
         whole = Saved(parts).joined(self.aside.save()).joined(machine, prefix="machine.").joined(self.replies.save())
-        if (older := self.feed.older) is not None and (older.size or not older.follows_readers):
+        if (older := self.feed.older) is not None and older.size:
             whole = whole.joined(Saved({"older": older.save()}, older.blobs))
         return whole if in_pieces else whole.finished()
 
@@ -394,10 +394,9 @@ class Partition:
         self.traces.load(None)
         self.partitions = partitions
         if not keeps_events:
-            older, self.feed = self.feed.older, Feed()
-            if older is not None:
+            if (older := self.feed.older) is not None:
                 older.load(None)
-                self.feed.older = older
+            self.feed = Feed(older)
             cursors = restarted_cursors(self.mailbox.counts().accepted)
             self._take_note([Delivery(sender, "", 1, (), through=number) for sender, number in cursors.items()])
 

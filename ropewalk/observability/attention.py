@@ -47,6 +47,7 @@ NOTICE_KINDS: Final = (
     "disputed_stand_ins",
     "dropped_runs",
     "emergency_access",
+    "event_retention",
     "fhir_subscription",
     "held_jobs",
     "ignored_elements",

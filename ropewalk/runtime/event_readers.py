@@ -20,12 +20,15 @@ from ropewalk.host.retry_loops import retry
 from ropewalk.runtime.handles import PartitionHandle, ServiceHandle
 from ropewalk.runtime.inspections import Inspection
 from ropewalk.runtime.partition.local import LocalPartition
+from ropewalk.storage.event_history import History
 
 WEBHOOK: Final = "webhook:"
 """The prefix of a webhook endpoint's name as a reader."""
 
 COMMIT_EVERY_S: Final = 1.0
 """The pause between two commits of a reader. Each may cost its source a record."""
+
+_DAY_NS: Final = 86_400 * 10**9
 
 
 class ReaderView(msgspec.Struct, frozen=True):
@@ -65,10 +68,20 @@ def readers_in(replica: LocalPartition) -> list[ReaderView]:
 
 
 def reader_findings(replicas: Iterable[LocalPartition], now_ns: int) -> Iterator[Finding]:
-    """Yield the readers that have lost events, or whose backlog is large."""
+    """Yield the readers that have lost events or whose backlog is large, and the feeds that outgrow their limit."""
     for replica in replicas:
         feed, log = replica.partition.feed, replica.log_name
-        table, is_bounded = feed.readers, feed.older is not None and feed.older.follows_readers
+        table = feed.readers
+        if isinstance(older := feed.older, History) and older.outgrows_limit(now_ns):
+            yield Finding(
+                "event_retention",
+                log,
+                f"{log} can't keep its events for {older.period_ns / _DAY_NS:.3g} days.",
+                f"They take {older.size >> 20:,} of at most {older.bytes_max >> 20:,} MiB on disk. Beyond that, the "
+                "oldest are deleted.",
+                "Give `events_kept` a larger `bytes_max`, or a shorter `for_s`.",
+                is_notice=True,
+            )
         for each in readers_in(replica):
             name, subject = each.reader, f"{each.reader} of {log}"
             forget = (
@@ -82,9 +95,9 @@ def reader_findings(replicas: Iterable[LocalPartition], now_ns: int) -> Iterator
                 problem = f"{name} has missed up to {each.missed:,} events of {log}."
                 reason = "They were purged, or are beyond the limit of retention."
                 yield Finding("reader", subject, problem, reason, f"{resume} {forget}", each.moved_ns)
-            elif is_bounded and each.backlog_bytes > table.warning_bytes:
+            elif (counted := feed.counted_bytes(each.through)) > table.warning_bytes:
                 problem = f"{name} is {each.behind:,} events behind {log}."
-                reason = f"They take {each.backlog_bytes >> 20:,} of at most {table.bytes_max >> 20:,} MiB on disk."
+                reason = f"They take {counted >> 20:,} of at most {table.bytes_max >> 20:,} MiB on disk."
                 if table.slowed_by == name and now_ns < table.slowed_until_ns:
                     reason += " This slows the source."
                 yield Finding("reader", subject, problem, reason, f"Start it, or make it faster. {forget}")

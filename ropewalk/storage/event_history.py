@@ -7,22 +7,23 @@ Events are written to the segment store while they are still in memory, so there
 blobs are part of the state, like a machine's: snapshots refer to them, backups include them, and other replicas copy
 them.
 
-Promise:    an event is retained for the configured time, unless the partition's events reach the configured size
-            first. Time is taken from the partition's records, so nothing expires while the service is idle.
-Checked by: tests/storage/test_event_history.py, tests/runtime/test_events_kept.py
+Promise:    an event is retained for the configured time, and until each reader has passed it, unless the partition's
+            events reach their size limit first. Time is taken from the partition's records, so nothing expires while
+            the service is idle.
+Checked by: tests/storage/test_event_history.py, tests/runtime/test_events_kept.py, tests/events/test_readers.py
 """
 
 from bisect import bisect_left, bisect_right
-from collections import deque
 from collections.abc import Iterator, Sequence
-from itertools import dropwhile
+from itertools import accumulate, dropwhile
 from math import inf
+from operator import attrgetter
 from typing import Final
 
 import msgspec
 
 from ropewalk.core.event_feed import Feed, NumberedEvent
-from ropewalk.core.limits import EVENTS_READ_BYTES
+from ropewalk.core.limits import EVENTS_BACKLOG_BYTES_MAX, EVENTS_PERIOD_S, EVENTS_READ_BYTES
 from ropewalk.errors import Rejected, invariant
 from ropewalk.storage.segment_store import SegmentStore
 
@@ -32,21 +33,35 @@ PREFIX: Final = "events-"
 _PAGE_BYTES: Final = 65_536
 """The size of a page of events, which is decoded as a unit. A blob has many pages, so small reads are fast."""
 
+_PAGE_EVENTS_MAX: Final = 1_024
+
+_LAST: Final = attrgetter("last")
+_TIME: Final = attrgetter("time_ns")
+
 _Page = tuple[int, memoryview]
 """An encoded page of events, preceded by the number of its last event."""
 
 
 class EventsKept(msgspec.Struct, frozen=True):
-    """A service's event retention on disk: `for_s` seconds, and at most `bytes_max` per partition."""
+    """A service's event retention on disk: for `for_s` seconds, and until each reader has passed an event.
+
+    `bytes_max` limits each partition's events. Without it, only those older than `for_s` are limited, to 1 GiB.
+    """
 
     for_s: float
     bytes_max: int | None = None
 
     def __post_init__(self) -> None:
-        if not 0 < self.for_s < inf:
-            raise Rejected(f"EventsKept has for_s={self.for_s}. Use a number of seconds above 0, for example 604800.")
+        if not 0 <= self.for_s < inf:
+            raise Rejected(f"EventsKept has for_s={self.for_s}. Use a number of seconds from 0, for example 604800.")
         if self.bytes_max is not None and self.bytes_max <= 0:
             raise Rejected(f"EventsKept has bytes_max={self.bytes_max}. Use a number above 0, or None for no limit.")
+
+
+DEFAULT_KEPT: Final = EventsKept(EVENTS_PERIOD_S, EVENTS_BACKLOG_BYTES_MAX)
+
+UNTIL_READ: Final = EventsKept(0, EVENTS_BACKLOG_BYTES_MAX)
+"""For a service whose events only announce changes of its state, which a late reader can ask for."""
 
 
 class _Part(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -64,17 +79,23 @@ class _Part(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class History:
-    """One partition's events in its segment store, oldest first. Without `kept`, its readers decide."""
+    """One partition's events in its segment store, oldest first."""
 
-    def __init__(self, shelf: SegmentStore, kept: EventsKept | None) -> None:
+    def __init__(self, shelf: SegmentStore, kept: EventsKept) -> None:
         self._shelf = shelf
-        self._kept = kept
-        self.follows_readers = kept is None
-        self._parts: deque[_Part] = deque()
-        self._names: deque[str] = deque()
-        self.size = 0
-        self.last = 0
-        """The number of the newest event that was added."""
+        self._counts_all = kept.bytes_max is not None
+        self.period_ns = int(kept.for_s * 10**9)
+        self.bytes_max = kept.bytes_max or EVENTS_BACKLOG_BYTES_MAX
+        self._expired_ns = 0
+        """The time up to which events were older than the period at the last `release`."""
+        self.load(None)
+
+    def _set_parts(self, parts: list[_Part]) -> None:
+        self._parts = parts
+        self._names = [each.name for each in parts]
+        self._offsets = [*accumulate((each.size for each in parts), initial=0)]
+        """Where each blob would begin, and the last one end, if all were in one file."""
+        self.size = self._offsets[-1]
 
     @property
     def oldest(self) -> int:
@@ -85,6 +106,12 @@ class History:
     def blobs(self) -> list[str]:
         """The names of the blobs that hold this history."""
         return list(self._names)
+
+    def outgrows_limit(self, now_ns: int) -> bool:
+        """Return True if the events are near `bytes_max`, and at their rate won't fit for the whole period."""
+        if not self._counts_all or self.size * 4 < self.bytes_max * 3:
+            return False
+        return self.size * self.period_ns > self.bytes_max * max(0, now_ns - self._parts[0].time_ns)
 
     def add(self, events: Sequence[NumberedEvent]) -> None:
         """Write the next events to the segment store as one blob."""
@@ -97,6 +124,7 @@ class History:
         part = self._write(events)
         self._parts.append(part)
         self._names.append(part.name)
+        self._offsets.append(self._offsets[-1] + part.size)
         self.size += part.size
         self.last = part.last
 
@@ -106,58 +134,70 @@ class History:
         self._shelf.put(part.name, content)
         return part
 
+    def _read(self, part: _Part) -> Iterator[NumberedEvent]:
+        for _, page in msgspec.msgpack.decode(self._shelf.get(part.name), type=list[_Page]):
+            yield from msgspec.msgpack.decode(page, type=list[NumberedEvent])
+
+    def last_before(self, time_ns: int) -> int:
+        """Return the last event that a purge of those from before a time deletes, or 0."""
+        for part in self._parts:
+            if part.time_ns >= time_ns:
+                return next(each.number for each in self._read(part) if each.time_ns >= time_ns) - 1
+        return self._parts[-1].last if self._parts else 0
+
     def purge(self, *, before_ns: int, through: int) -> None:
         """Drop the oldest events, as long as they are from before a time or have a number up to `through`.
 
         The rest of a partly dropped blob is written to a new one.
         """
-        parts = self._parts
-        while parts and (parts[0].time_ns < before_ns or parts[0].last <= through):
-            self.size -= parts.popleft().size
-            self._names.popleft()
+        parts = list(dropwhile(lambda each: each.time_ns < before_ns or each.last <= through, self._parts))
         if parts:
-            pages = msgspec.msgpack.decode(self._shelf.get(parts[0].name), type=list[_Page])
-            events = (each for _, page in pages for each in msgspec.msgpack.decode(page, type=list[NumberedEvent]))
+            events = self._read(parts[0])
             rest = list(dropwhile(lambda each: each.time_ns < before_ns or each.number <= through, events))
             if rest[0].number > parts[0].first:
-                part = self._write(rest)
-                self.size += part.size - parts[0].size
-                parts[0], self._names[0] = part, part.name
+                parts[0] = self._write(rest)
+        self._set_parts(parts)
 
-    def forget(self, *, now_ns: int) -> None:
-        """Drop the oldest events that have expired or exceed the size limit.
+    def release(self, through: int, *, now_ns: int) -> None:
+        """Drop the blobs that end by an event and are older than the period, and the oldest beyond `bytes_max`.
 
-        Their blobs are deleted once no snapshot needs them.
+        They are deleted once no snapshot needs them.
         """
-        if self._kept is None:
-            return
-        since_ns, bytes_max = now_ns - int(self._kept.for_s * 1e9), self._kept.bytes_max
-        while self._parts and (
-            self._parts[0].time_ns < since_ns or (bytes_max is not None and self.size > bytes_max)
-        ):
-            self.size -= self._parts.popleft().size
-            self._names.popleft()
+        self._expired_ns = now_ns - self.period_ns
+        while parts := self._parts:
+            if parts[0].time_ns <= self._expired_ns and parts[0].last <= through:
+                if len(parts) == 1:
+                    # A reader may go back to those of its events that are still in memory.
+                    self.last = 0
+            elif self.size <= self.bytes_max or self.size_between(0, self.counted_through()) <= self.bytes_max:
+                return
+            self.size -= parts[0].size
+            del parts[0], self._names[0], self._offsets[0]
 
-    def release(self, through: int, *, bytes_max: int) -> None:
-        """Drop the blobs that end at or before an event, and the oldest beyond a size."""
-        while self._parts and (self._parts[0].last <= through or self.size > bytes_max):
-            self.size -= self._parts.popleft().size
-            self._names.popleft()
+    def counted_through(self) -> int:
+        """Return the last event that counts towards `bytes_max`."""
+        if self._counts_all:
+            return self.last
+        expired = bisect_right(self._parts, self._expired_ns, key=_TIME)
+        return self._parts[expired - 1].last if expired else 0
 
     def size_between(self, after: int, through: int) -> int:
         """Estimate the stored size of a range of events, as if those of one blob were equally large."""
-        return sum(
-            part.size * count // (part.last - part.first + 1)
-            for part in self._parts
-            if (count := min(through, part.last) - max(after, part.first - 1)) > 0
-        )
+        return self._offset_after(through) - self._offset_after(after) if after < through else 0
+
+    def _offset_after(self, number: int) -> int:
+        index = bisect_right(self._parts, number, key=_LAST)
+        if index == len(self._parts):
+            return self._offsets[index]
+        part = self._parts[index]
+        return self._offsets[index] + part.size * max(0, number + 1 - part.first) // (part.last + 1 - part.first)
 
     def behind(self, after: int, *, limit: int) -> list[NumberedEvent]:
         """Return one batch of events after the number `after`: at least one, and at most `limit`.
 
         The next event must be in this history. Raises Damaged if its blob is corrupt.
         """
-        part = self._parts[bisect_left(self._parts, after + 1, key=lambda each: each.last)]
+        part = self._parts[bisect_left(self._parts, after + 1, key=_LAST)]
         pages = msgspec.msgpack.decode(self._shelf.get(part.name), type=list[_Page])
         found: list[NumberedEvent] = []
         size = 0
@@ -171,14 +211,12 @@ class History:
 
     def save(self) -> bytes:
         """Serialize the list of blobs for a snapshot."""
-        return msgspec.msgpack.encode((self.last, list(self._parts)))
+        return msgspec.msgpack.encode((self.last, self._parts))
 
     def load(self, saved: bytes | memoryview | None) -> None:
         """Restore from a snapshot. None, from a release without event history, gives an empty history."""
         self.last, parts = (0, []) if saved is None else msgspec.msgpack.decode(saved, type=tuple[int, list[_Part]])
-        self._parts = deque(parts)
-        self._names = deque(part.name for part in parts)
-        self.size = sum(part.size for part in self._parts)
+        self._set_parts(parts)
 
     def copy_blobs(self, source: "History") -> None:
         """Copy this history's blobs from the segment store of `source`."""
@@ -187,10 +225,8 @@ class History:
 
 
 def feed_with(kept: EventsKept | None, shelf: SegmentStore) -> Feed:
-    """Return a new partition's event feed, with retention `kept`, or for its readers if that is None."""
-    feed = Feed()
-    feed.older = History(shelf, kept)
-    return feed
+    """Return a new partition's event feed, with the retention `kept`, or else the default one."""
+    return Feed(History(shelf, kept or DEFAULT_KEPT))
 
 
 def copy_history(source: Feed, target: Feed) -> None:
@@ -199,11 +235,12 @@ def copy_history(source: Feed, target: Feed) -> None:
         target.older.copy_blobs(source.older)
 
 
-def _pages_of(events: Sequence[NumberedEvent]) -> Iterator[tuple[int, bytes]]:
-    """Yield events in pages of about equal size, each with the number of its last event."""
-    begins = size = 0
-    for place, numbered in enumerate(events, 1):
-        size += numbered.event.size
-        if size >= _PAGE_BYTES or place == len(events):
-            yield numbered.number, msgspec.msgpack.encode(events[begins:place])
-            begins, size = place, 0
+def _pages_of(events: Sequence[NumberedEvent], count: int = _PAGE_EVENTS_MAX) -> Iterator[tuple[int, bytes]]:
+    """Yield events in pages of up to `count`, fewer if they are large, each with the number of its last event."""
+    for start in range(0, len(events), count):
+        page = events[start : start + count]
+        encoded = msgspec.msgpack.encode(page)
+        if len(encoded) > 2 * _PAGE_BYTES and len(page) > 1:
+            yield from _pages_of(page, max(1, len(page) * _PAGE_BYTES // len(encoded)))
+        else:
+            yield page[-1].number, encoded

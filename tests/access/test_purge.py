@@ -7,6 +7,7 @@ import subprocess
 import sys
 from collections.abc import Mapping
 from contextlib import AsyncExitStack
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -14,10 +15,13 @@ import pytest
 
 from ropewalk import App, Applied, Entry, Service, open_engine, open_node
 from ropewalk.core.effects import Publish, Tombstone
+from ropewalk.core.event_feed import Feed
+from ropewalk.core.limits import EVENTS_BYTES_KEPT
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.events import ReceivedEvent, following
 from ropewalk.runtime import AFTER_PURGE, BEFORE_PURGE, extend, open_nodes
 from ropewalk.runtime.backup import open_backup
+from ropewalk.storage import event_history
 from ropewalk.storage.event_history import EventsKept
 from ropewalk.storage.shared_memory import SharedMemory
 from tests import patient_httpx as httpx
@@ -69,7 +73,9 @@ async def backup_of(node) -> bytes:
 
 
 @pytest.mark.parametrize(("on_disk", "fillers"), [(False, 0), (False, 12), (True, 12)])
-def test_a_purge_leaves_deleted_values_in_no_file_and_everything_else_intact(tmp_path, on_disk, fillers) -> None:
+def test_a_purge_leaves_deleted_values_in_no_file_and_everything_else_intact(tmp_path, monkeypatch, on_disk, fillers):
+    monkeypatch.setattr(event_history, "Feed", partial(Feed, bytes_max=10 * len(FILLER)))
+
     async def main() -> None:
         service = notes(on_disk=on_disk)
         async with open_node(service, open_engine(f"sqlite:{tmp_path}")) as node:
@@ -99,7 +105,7 @@ def test_events_from_the_stated_time_on_stay_also_in_a_file_that_has_older_ones(
             partition = node.replicas[0]
             await write_and_delete(node, fillers=0)
             before_ns = partition.partition.time_ns + 1
-            for number in range(12):
+            for number in range(EVENTS_BYTES_KEPT // len(FILLER) + 1):
                 await node.call(Put(f"filler {number}", FILLER))
             await node.cluster.purge(before_ns=before_ns)
             assert files_with_marker(tmp_path) == []

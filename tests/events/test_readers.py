@@ -2,17 +2,18 @@
 
 import asyncio
 import json
+from bisect import bisect_left, bisect_right
 from functools import partial
 from random import Random
 
 import pytest
 from click.testing import CliRunner
 
-from ropewalk import App, open_node
+from ropewalk import App, Applied, open_node
 from ropewalk.cli.main import main as cli
 from ropewalk.core.callers import Caller
 from ropewalk.core.event_feed import Feed
-from ropewalk.core.event_readers import ReaderCursor, ReaderMode, ReaderTable
+from ropewalk.core.event_readers import ReaderCursor, ReaderMode
 from ropewalk.core.machine import Event
 from ropewalk.core.mailbox import READERS
 from ropewalk.errors import NotAccepted, Rejected
@@ -23,7 +24,7 @@ from ropewalk.http.endpoints import CallOptions
 from ropewalk.http.server import serving
 from ropewalk.runtime import repartition
 from ropewalk.runtime.backup import open_backup
-from ropewalk.runtime.event_readers import readers_in
+from ropewalk.runtime.event_readers import forget_reader, readers_in
 from ropewalk.runtime.restore import restore
 from ropewalk.storage import EventsKept, event_history
 from ropewalk.storage.memory import MemoryEngine, MemorySegmentStore
@@ -37,12 +38,15 @@ from tests.splitting import split
 from tests.waiting import until
 
 BOUND = 40_000
+DAY_NS = 86_400 * 10**9
 
 
 @pytest.fixture(autouse=True)
 def small_feeds(monkeypatch):
     monkeypatch.setattr(event_history, "Feed", partial(Feed, count_max=8))
-    monkeypatch.setattr("ropewalk.core.event_feed.ReaderTable", partial(ReaderTable, bytes_max=BOUND))
+    monkeypatch.setattr(event_history, "DEFAULT_KEPT", EventsKept(event_history.DEFAULT_KEPT.for_s, BOUND))
+    monkeypatch.setattr(event_history, "UNTIL_READ", EventsKept(0, BOUND))
+    monkeypatch.setattr(event_history, "EVENTS_BACKLOG_BYTES_MAX", BOUND)
 
 
 def virtual_clock():
@@ -75,9 +79,10 @@ def billing(**options):
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_every_event_after_a_cursor_is_kept_without_a_gap(seed):
-    random, shelf, cursors, time_ns = Random(seed), MemorySegmentStore(), {}, 0
-    feed = event_history.feed_with(None, shelf)
+def test_every_event_of_the_period_or_after_a_cursor_is_kept_without_a_gap(seed):
+    random, shelf, cursors, time_ns, times = Random(seed), MemorySegmentStore(), {}, 0, []
+    kept = EventsKept(random.choice([0, 5, 60]), random.choice([None, BOUND]))
+    feed = event_history.feed_with(kept, shelf)
     for _ in range(150):
         time_ns += random.choice([0, 1, 11]) * 10**9
         if random.random() < 0.4:
@@ -85,12 +90,18 @@ def test_every_event_after_a_cursor_is_kept_without_a_gap(seed):
             cursors[sender] = ReaderCursor(1, random.choice(list(ReaderMode)), through)
             feed.readers.note(sender, cursors[sender].packed, time_ns=time_ns)
         if random.random() < 0.1:
-            before, feed = feed, event_history.feed_with(None, shelf)
+            before, feed = feed, event_history.feed_with(kept, shelf)
             feed.load(before.save(), older=before.older.save())
             feed.readers.load({sender: each.packed for sender, each in cursors.items()}, None, time_ns=time_ns)
         feed.add([Event("", "", b"")] * random.randrange(12), time_ns=time_ns)
         needed = [each.through for each in cursors.values() if each.mode]
-        assert feed.oldest <= min(needed) + 1 if needed else not feed.older.blobs
+        times += [time_ns] * (feed.last - len(times))
+        expired = bisect_right(times, time_ns - kept.for_s * 10**9)
+        assert feed.oldest <= min([expired, *needed]) + 1
+        assert needed or feed.oldest >= min(expired, feed.oldest_in_memory)
+        assert feed.last_before(since_ns := random.randint(0, time_ns)) == max(
+            feed.oldest - 1, bisect_left(times, since_ns)
+        )
         assert all(feed.behind(n, limit=1)[0].number == n + 1 for n in range(feed.oldest - 1, feed.last))
 
 
@@ -120,7 +131,7 @@ def test_a_remote_subscriber_misses_nothing_while_its_source_is_restored_and_spl
     asyncio.run(main())
 
 
-def test_an_online_split_keeps_events_for_an_absent_reader_and_a_purge_erases_them(tmp_path):
+def test_an_online_split_keeps_events_for_an_absent_reader_whom_a_purge_names(tmp_path):
     app, bill = billing()
 
     async def main():
@@ -131,15 +142,20 @@ def test_an_online_split_keeps_events_for_an_absent_reader_and_a_purge_erases_th
                 await bill.call(number, 0)
             assert [(each.missed, each.backlog_bytes > 0) for each in readers(node)] == [(0, True)] * 2
             assert list(tmp_path.rglob("events-*"))
-            await node.cluster.purger.purge(before_ns=None)
-            assert sum(each.missed for each in readers(node)) == 40
+            with pytest.raises(NotAccepted, match=r"read by totals\..*readers forget totals --service billing"):
+                await node.cluster.purge(within_s=0)
+            assert not any(each.missed for each in readers(node))
+            await commit(node, node.replicas[0].partition.feed.last)
+            await forget_reader(node.partitions[1], "totals")
+            await node.cluster.purge()
             assert not list(tmp_path.rglob("events-*"))
 
     asyncio.run(main())
 
 
-def test_a_slow_subscriber_slows_its_source_until_it_is_absent():
-    app, bill = billing()
+@pytest.mark.parametrize("kept", [EventsKept(0), EventsKept(5, BOUND)])
+def test_a_slow_subscriber_slows_its_source_until_it_is_absent(kept):
+    app, bill = billing(events_kept=kept)
 
     async def main():
         async with app.open("memory:", clock_ns=virtual_clock()) as node:
@@ -170,25 +186,81 @@ def test_a_slow_subscriber_slows_its_source_until_it_is_absent():
     run_virtual(main())
 
 
-@pytest.mark.parametrize("kept", [None, EventsKept(3_600, bytes_max=5_000)])
-def test_a_viewer_slows_no_source_and_nobody_does_with_events_kept(kept):
-    app, bill = billing(events_kept=kept)
+def test_events_that_no_reader_needs_stay_for_seven_days():
+    app, bill = billing()
+
+    async def main():
+        async with app.open("memory:", clock_ns=virtual_clock()) as node:
+            feed = node.replicas[0].partition.feed
+            await bill.call(0, 20)
+            await until(lambda: feed.last == 20)
+            feed.add([], time_ns=(now_ns := node.cluster.attention.now_ns()) + 6 * DAY_NS)
+            assert (feed.oldest, feed.oldest_in_memory) == (1, 13)
+            feed.add([], time_ns=now_ns + 7 * DAY_NS)
+            assert (feed.oldest, feed.older.size) == (13, 0)
+
+    run_virtual(main())
+
+
+def test_a_notice_comes_before_the_limit_on_disk_shortens_the_period():
+    app, bill = billing()
+
+    async def main():
+        async with app.open("memory:", clock_ns=virtual_clock()) as node:
+            feed, noticed = node.replicas[0].partition.feed, []
+            while feed.oldest == 1:
+                noticed.append("billing/0 can't keep its events for 7 days" in str(node.cluster.attention.report()))
+                await bill.call(0, 0)
+            assert (noticed[:30], noticed[-5:]) == ([False] * 30, [True] * 5)
+            assert feed.older.size <= BOUND
+
+    run_virtual(main())
+
+
+def test_without_a_size_limit_only_the_events_beyond_the_period_are_bounded():
+    feed = event_history.feed_with(EventsKept(100), MemorySegmentStore())
+    feed.readers.note(READERS + "a", ReaderCursor(1, ReaderMode.SLOWS, 0).packed, time_ns=0)
+    for second in range(300):
+        feed.add([Event("", "", bytes(1_000))], time_ns=second * 10**9)
+        assert feed.oldest == 1 or second > 135
+    assert 160 <= feed.oldest <= 165
+
+
+def test_a_purge_waits_for_a_remote_subscriber_and_a_webhook_that_skip_its_events():
+    async def story(shop, receiver):
+        await shop.add(receiver, subject_prefix="none")
+        async with (
+            serving(shop.node, port=0) as url,
+            open_node(counting(apply=lambda *_: Applied(None)), MemoryEngine()) as own,
+            following(own, shop.node.name, at=url) as subscription,
+        ):
+            await until(lambda: len(readers(shop.node)) == 2)
+            await shop.pay(*numbered(20))
+            await shop.node.cluster.purge()
+            assert [(each.through, each.missed) for each in readers(shop.node)] == [(20, 0)] * 2
+            assert await subscription.heard(shop.node.partitions[0].log_name) == 20
+
+    play(story)
+
+
+def test_a_viewer_slows_no_source():
+    app, bill = billing()
 
     async def main():
         async with app.open("memory:", clock_ns=virtual_clock()) as node:
             for through in 0, 1:
-                await commit(node, through, caller=Caller("key:a", ("client" if kept else "viewer",)))
+                await commit(node, through, caller=Caller("key:a", ("viewer",)))
                 await bill.call(0, 99 * through)
             await seconds_pass(2)
             [reader] = readers(node)
             assert (reader.reader, reader.behind) == ("totals@key:a", 99)
-            assert (reader.backlog_bytes <= 5_000) == bool(kept)
             with pytest.raises(Rejected, match="no event 101"):
                 await commit(node, 101)
 
     run_virtual(main())
 
 
+@pytest.mark.usefixtures("no_event_period")
 def test_an_operator_is_warned_and_forgets_a_reader_whose_loss_is_then_listed():
     async def main():
         async with open_node(sales(1), MemoryEngine()) as source, serving(source, port=0) as url:

@@ -442,6 +442,7 @@ def test_events_are_followed_from_a_url_and_by_several_at_once(partitions: int) 
     asyncio.run(main())
 
 
+@pytest.mark.usefixtures("no_event_period")
 def test_it_stops_before_events_that_are_kept_no_more_and_may_begin_behind_them(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
@@ -472,6 +473,7 @@ def test_it_stops_before_events_that_are_kept_no_more_and_may_begin_behind_them(
 
 
 @pytest.mark.parametrize("over_http", [False, True])
+@pytest.mark.usefixtures("no_event_period")
 def test_it_may_go_on_without_what_it_has_missed_and_hears_the_rest_once(
     over_http: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -504,6 +506,7 @@ def test_it_may_go_on_without_what_it_has_missed_and_hears_the_rest_once(
     asyncio.run(main())
 
 
+@pytest.mark.usefixtures("no_event_period")
 def test_a_log_that_can_not_go_on_holds_up_none_that_waits_for_it(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.WARNING)
 
@@ -608,6 +611,7 @@ def test_a_log_that_is_shorter_than_what_was_heard_of_it_is_said(
     asyncio.run(main())
 
 
+@pytest.mark.usefixtures("no_event_period")
 def test_a_log_with_events_that_are_gone_holds_up_no_other(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.WARNING)
 

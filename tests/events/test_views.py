@@ -188,6 +188,7 @@ def test_a_newer_version_is_built_when_it_is_opened() -> None:
     asyncio.run(main())
 
 
+@pytest.mark.usefixtures("no_event_period")
 def test_events_that_were_kept_no_more_are_said_and_counted(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.WARNING)
 

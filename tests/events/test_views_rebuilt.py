@@ -20,6 +20,8 @@ from ropewalk.storage.memory import MemoryEngine
 from ropewalk.storage.views.port import Present, View, ViewEvent
 from ropewalk.storage.views.tables import MemoryTables, SqliteTables
 
+pytestmark = pytest.mark.usefixtures("no_event_period")
+
 LARGE = EVENTS_BYTES_KEPT // 4
 """Four events of this size are more than is kept."""
 

@@ -74,6 +74,7 @@ def test_what_is_answered_at_once_is_bounded_and_the_rest_is_asked_for(monkeypat
     run(check)
 
 
+@pytest.mark.usefixtures("no_event_period")
 def test_what_is_gone_is_said_to_be_gone(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(event_feed.Feed.__init__, "__kwdefaults__", {"count_max": 2, "bytes_max": 1_000})
 

@@ -127,6 +127,7 @@ def test_a_split_leaves_them_where_they_are(tmp_path: Path) -> None:
     asyncio.run(main())
 
 
+@pytest.mark.usefixtures("no_event_period")
 def test_blobs_that_nobody_needs_go(tmp_path: Path) -> None:
     async def main() -> None:
         for kept, events in ((AN_HOUR, True), (None, False)):

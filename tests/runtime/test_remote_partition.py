@@ -120,6 +120,7 @@ def test_an_error_of_the_leader_is_raised_as_it_is() -> None:
     run(body)
 
 
+@pytest.mark.usefixtures("no_event_period")
 def test_who_hears_too_late_of_an_event_is_not_told_that_it_will_never_come(monkeypatch: pytest.MonkeyPatch) -> None:
     async def body(own: PartitionHandle, remote: PartitionHandle) -> None:
         async with remote.subscribe("visits") as heard:

@@ -24,9 +24,7 @@ IN_MEMORY = 16
 
 
 def feed_on(shelf: SegmentStore, *, for_s: float = 100, bytes_max: int | None = None) -> Feed:
-    feed = Feed(count_max=IN_MEMORY)
-    feed.older = History(shelf, EventsKept(for_s, bytes_max))
-    return feed
+    return Feed(History(shelf, EventsKept(for_s, bytes_max)), count_max=IN_MEMORY)
 
 
 def add(feed: Feed, numbers: Iterable[int], *, at_s: int = 0, size: int = 1) -> None:
@@ -76,7 +74,7 @@ def test_those_in_memory_are_there_though_their_time_is_over() -> None:
 def test_they_go_before_if_there_are_more_than_has_room() -> None:
     feed = feed_on(MemorySegmentStore(), bytes_max=20_000)
     add(feed, range(1, 101), size=1_000)
-    assert 100 - 20 <= feed.oldest <= 100 - 15
+    assert 100 - IN_MEMORY - 20 <= feed.oldest <= 100 - IN_MEMORY - 12
     assert all_behind(feed, feed.oldest - 1) == list(range(feed.oldest, 101))
 
 
@@ -117,7 +115,7 @@ def test_no_file_stays_open_for_events_that_nobody_reads(tmp_path: Path, monkeyp
         assert feed.older is not None
         saved = Saved({"older": feed.older.save()}, feed.older.blobs)
         await write_snapshot(snapshots, shelf, position=Position(1), saved=saved)
-        assert len(saved.blobs) == 25
+        assert len(saved.blobs) == 21
         assert all_behind(feed, 0) == list(range(1, 101))
         assert mapped_in(tmp_path) == []
         with monkeypatch.context() as patched:
@@ -134,9 +132,9 @@ def test_no_file_stays_open_for_events_that_nobody_reads(tmp_path: Path, monkeyp
     asyncio.run(main())
 
 
-@pytest.mark.parametrize("for_s", [0, -5, math.inf, math.nan])
+@pytest.mark.parametrize("for_s", [-5, math.inf, math.nan])
 def test_a_time_that_is_no_number_of_seconds_is_refused(for_s: float) -> None:
-    with pytest.raises(Rejected, match=r"Use a number of seconds above 0"):
+    with pytest.raises(Rejected, match=r"Use a number of seconds from 0"):
         EventsKept(for_s)
 
 

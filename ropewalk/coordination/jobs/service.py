@@ -42,6 +42,7 @@ from ropewalk.runtime.placed_partition import PlacedPartition
 from ropewalk.runtime.retained_data import INVENTORY
 from ropewalk.runtime.service import Companion, Service
 from ropewalk.runtime.topology import SPLITS_ONLINE
+from ropewalk.storage.event_history import UNTIL_READ
 from ropewalk.storage.read_levels import ANY_STALENESS
 from ropewalk.storage.segment_store import open_store
 
@@ -121,6 +122,7 @@ def queue_service(owner: str) -> Service:
         name,
         lambda shelf, place: JobMachine(name, open_store(shelf, "jobs", _SIZES), place.partition),
         shows_events=False,
+        events_kept=UNTIL_READ,
     )
     return extend(
         queue,

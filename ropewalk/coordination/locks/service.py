@@ -10,12 +10,13 @@ from ropewalk.coordination.locks.routes import OPERATIONS
 from ropewalk.core.machine import Machine
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.runtime.service import Service
+from ropewalk.storage.event_history import UNTIL_READ
 from ropewalk.storage.segment_store import SegmentStore
 
 
 def coordination_of(partitions: int) -> Service:
     """Return the coordination service with `partitions` partitions. Each namespace is in one of them."""
-    return Service(NAME, _machine, key=space, partitions=partitions, operations=OPERATIONS)
+    return Service(NAME, _machine, key=space, partitions=partitions, operations=OPERATIONS, events_kept=UNTIL_READ)
 
 
 def _machine(_: SegmentStore, place: PartitionId) -> Machine:

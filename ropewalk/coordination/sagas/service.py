@@ -53,6 +53,7 @@ from ropewalk.runtime.node import Node
 from ropewalk.runtime.partition.calls import ReadOnlyPartition
 from ropewalk.runtime.retained_data import INVENTORY, expiring_values
 from ropewalk.runtime.service import Companion, Service
+from ropewalk.storage.event_history import UNTIL_READ
 
 SAGAS: Final = ExtensionKey[Sequence[Saga]]("sagas", default=())
 """The saga definitions of a service."""
@@ -109,6 +110,7 @@ def with_sagas(
         answer=partial(answer, rules=rules),
         check=check,
         key=_id,
+        events_kept=UNTIL_READ,
         partitions=partitions or service.partitions,
         failed=partial(failed, rules=rules),
         settings=settings_of(rules.definitions, kept_s, keeps_ids=keep_ids),

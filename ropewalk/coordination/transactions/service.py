@@ -50,6 +50,7 @@ from ropewalk.runtime.handles import ServiceHandle
 from ropewalk.runtime.operations import WRITE_PARAMETERS, Operation
 from ropewalk.runtime.retained_data import INVENTORY, expiring_values
 from ropewalk.runtime.service import Service
+from ropewalk.storage.event_history import UNTIL_READ
 
 T = TypeVar("T", bound=Identified)
 
@@ -115,6 +116,7 @@ def with_transactions(
         answer=answer,
         check=check,
         rewound=_rewound,
+        events_kept=UNTIL_READ,
         key=lambda message: cast(Identified, message).id,
         partitions=partitions or service.partitions,
     )

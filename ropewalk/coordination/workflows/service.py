@@ -76,6 +76,7 @@ from ropewalk.runtime.handles import PartitionHandle, ServiceHandle
 from ropewalk.runtime.node import Node
 from ropewalk.runtime.retained_data import INVENTORY, RetainedData, expiring_values
 from ropewalk.runtime.service import Companion, Service
+from ropewalk.storage.event_history import UNTIL_READ
 from ropewalk.storage.read_levels import ANY_STALENESS
 
 LOG = logging.getLogger("ropewalk")
@@ -196,6 +197,7 @@ def journal_service(
         check=check,
         key=_id,
         partition_key=home_of,
+        events_kept=UNTIL_READ,
         version=VERSION,
         on_disk=True,
         exact=True,

@@ -34,6 +34,7 @@ from ropewalk.runtime.features import attachable
 from ropewalk.runtime.handles import ServiceHandle
 from ropewalk.runtime.retained_data import INVENTORY, RetainedData
 from ropewalk.runtime.service import Companion, Service
+from ropewalk.storage.event_history import UNTIL_READ
 
 _ALL_NETWORKS: Final = ("0.0.0.0/0", "::/0")
 _NO: Final = ("0", "false", "no", "off")
@@ -118,6 +119,7 @@ def endpoint_service(owner: str) -> Service:
         value=Value,
         reply=Reply,
         queries=ListEndpoints,
+        events_kept=UNTIL_READ,
         answer=answer,
         apply=apply,
         check=check,

@@ -15,7 +15,7 @@ from typing import Annotated
 import msgspec
 
 from ropewalk.core.event_feed import NumberedEvent
-from ropewalk.core.limits import DEADLINE_MAX_S
+from ropewalk.core.limits import DEADLINE_MAX_S, EVENTS_KEPT
 from ropewalk.core.machine import Event
 from ropewalk.errors import Rejected
 from ropewalk.http.builtin_routes.event_routes import find_partition
@@ -90,6 +90,9 @@ def changes_offer(cached: Cached) -> Endpoint[GetChanges, News]:
         # The current leader confirms it: a leader that was cut off knows nothing of the newest events.
         last = await partition.read_snapshot(lambda _, last: last, level=STRONG)
         after = await _known(partition, asked.after)
+        if after is not None and last - after > EVENTS_KEPT:
+            # An empty cache is current sooner than one that reads days of events.
+            after = None
         try:
             page = None if after is None else await partition.read_events(after, wait_s=asked.wait_s)
         except Rejected:

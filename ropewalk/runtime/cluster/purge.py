@@ -2,7 +2,7 @@
 
 The node that is asked leads these steps, and each ends on all nodes before the next begins:
 
-    prepare    hooks run, and subscribers receive the events that are about to go
+    prepare    hooks run, and all readers receive the events that are about to go
                ── a `Purge` record in each log forgets events, replies and tombstones from before a time ──
     rewrite    hooks run; each replica lists the finished work that it keeps, and rewrites its ordered stores
                ── a barrier record: every snapshot from here on is clean, whichever node writes it ──
@@ -19,6 +19,7 @@ Checked by: tests/access/test_purge.py
 import asyncio
 import logging
 import os
+import shlex
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, nullcontext
 from typing import Final, Literal, cast
@@ -244,7 +245,7 @@ class Purger:
                     kept[log] = await replace_files(local, barrier=Position(number), within_s=step.within_s)
             # A subscriber may run on a node that has no replica of the log that it reads.
             for log, number in step.numbers.items() if step.name == "prepare" else ():
-                await self._wait_for_readers(log, number, step.within_s)
+                await self._wait_for_readers(log, number, partitions.get(log), step.within_s)
             log = ""
             _check_no_split(partitions.values(), step)
             for hook in self.hooks_after if step.name == "replace" else ():
@@ -257,7 +258,8 @@ class Purger:
             return _Done(failure=described(error))
         return _Done(logs=kept, retained=retained)
 
-    async def _wait_for_readers(self, log: str, number: int, within_s: float) -> None:
+    async def _wait_for_readers(self, log: str, number: int, local: LocalPartition | None, within_s: float) -> None:
+        """Wait for this node's subscribers, and for the readers that its replica knows, wherever those run."""
         now_s = asyncio.get_running_loop().time
         ends_s = now_s() + within_s
         for reader in list(self.event_readers):
@@ -268,6 +270,22 @@ class Purger:
                         "it catch up, or use an earlier time."
                     )
                 await asyncio.sleep(POLL_S)
+        while local is not None and (behind := _readers_before(number, local)):
+            if now_s() > ends_s:
+                forget = f"ropewalk readers forget {shlex.quote(behind[0])} --service {local.identity.service}"
+                raise NotAccepted(
+                    f"The events up to {number} have not been read by {', '.join(behind)}. Let each catch up, or use "
+                    f"an earlier time. If a reader may miss them, run `{forget}`."
+                )
+            await asyncio.sleep(POLL_S)
+
+
+def _readers_before(number: int, replica: LocalPartition) -> list[str]:
+    """Return the readers that still need a retained event up to a number."""
+    feed = replica.partition.feed
+    if number < feed.oldest:
+        return []
+    return sorted(name for name, each in feed.readers.known.items() if each.cursor.through < number)
 
 
 def _check_no_split(replicas: Iterable[LocalPartition], step: _Step) -> None:

@@ -12,7 +12,7 @@ from confluent_kafka import KafkaError
 
 from ropewalk import App
 from ropewalk.cli.main import main as cli
-from ropewalk.errors import Rejected
+from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.events.cloudevents import Origin, attributes_of
 from ropewalk.events.kafka import KafkaTopic, with_kafka
 from ropewalk.events.kafka.headers import headers_of
@@ -168,7 +168,12 @@ def test_purged_events_stop_the_sink_until_they_may_be_missed(kafka, tmp_path):
         app = writer_to(KafkaTopic(topic.name, topic.servers, alias="other"), kinds={"none"})
         async with app.open(engine) as node:
             await call(app, "publish", "a", "ada")
-            await node.cluster.purge(before_ns=node.cluster.attention.now_ns())
+            await until(lambda: node.replicas[0].partition.feed.readers.known.get("kafka:other"))
+            await until(lambda: node.replicas[0].partition.feed.readers.known["kafka:other"].cursor.through)
+            with pytest.raises(NotAccepted, match=f"read by {topic.label}"):
+                await node.cluster.purge(within_s=0)
+            # As a purge of release 0.9.0 did.
+            await node.partitions[0].forget_before(node.replicas[0].partition.time_ns + 1)
             await call(app, "publish", "a", "ada")
         async with writer_to(topic).open(engine) as node:
             assert "events 1 to 1 of writer/0 are no longer kept" in await problem_of(node)

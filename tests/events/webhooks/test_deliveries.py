@@ -415,6 +415,7 @@ def test_a_removed_endpoint_is_sent_nothing_more() -> None:
     play(story)
 
 
+@pytest.mark.usefixtures("no_event_period")
 def test_events_that_are_no_longer_kept_are_counted_and_said(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.WARNING)
 

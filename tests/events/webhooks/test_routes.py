@@ -137,6 +137,7 @@ def test_others_are_served_while_events_are_counted() -> None:
     asyncio.run(main())
 
 
+@pytest.mark.usefixtures("no_event_period")
 def test_events_that_are_kept_no_more_are_not_replayed_and_the_answer_says_from_where_they_can_be() -> None:
     async def story(client: httpx.AsyncClient, shop: Shop, receiver: Receiver) -> None:
         for _ in range(EVENTS_KEPT // 8_192):
