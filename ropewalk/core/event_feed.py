@@ -215,6 +215,14 @@ class Feed:
         """Encode the events in memory for a snapshot."""
         return msgspec.msgpack.encode((self.last, list(self._kept)))
 
+    def canonical(self) -> bytes:
+        """Encode the events in memory as all replicas have them, which is without seeds."""
+        events = [
+            (each.number, each.time_ns, (each.event.kind, each.event.subject, each.event.data, each.event.stamp))
+            for each in self._kept
+        ]
+        return msgspec.msgpack.encode((self.last, events))
+
     def load(self, saved: bytes | memoryview, *, older: bytes | memoryview | None = None) -> None:
         """Restore from a snapshot, including the archive's part, `older`."""
         self.last, kept = msgspec.msgpack.decode(saved, type=tuple[int, list[NumberedEvent]])

@@ -131,6 +131,9 @@ class Event(msgspec.Struct, frozen=True, array_like=True, gc=False):
     data: bytes = b""
     stamp: bytes = b""
     """How an app has written the data."""
+    seed: bytes = b""
+    """An id that an app's event has again if a restore repeats its command. Release 0.9.0 drops it, so it counts
+    toward no size and no digest."""
 
     @property
     def size(self) -> int:

@@ -411,7 +411,7 @@ class Partition:
         """
         machine = [self.machine.digest()] if self._streaming is None else self._streaming.digest_in_steps()
         own = chain(
-            [self._sessions.save(), self.mailbox.save(), self.feed.save()],
+            [self._sessions.save(), self.mailbox.save(), self.feed.canonical()],
             self.aside.canonical(),
             [self.traces.save(), encode_value((self.applied, self.time_ns, self.wakes_at_ns, self.partitions))],
         )

@@ -9,6 +9,10 @@ from shutil import copytree
 import pytest
 
 from ropewalk import App, Flow, this_step
+from ropewalk.app.database.store.schema import KEY_EPOCH
+from ropewalk.app.database.transactions.key_epochs import NUMBER_BYTES
+from ropewalk.core.codec import Kind
+from ropewalk.core.mailbox import Evaluated
 from tests import patient_httpx as httpx
 from tests.cli.running import asked, ropewalk, running
 from tests.waiting import until_sync
@@ -79,6 +83,11 @@ def renew_tomorrow() -> None:
     renew.using(after=timedelta(days=1)).enqueue()
 
 
+@app.command
+def charge_once() -> str:
+    return charge.using(after=timedelta(days=1)).enqueue("once")
+
+
 @app.query
 def trial_counts() -> tuple[int, int]:
     return len(trials), sum(name in trials for name in NAMES)
@@ -113,6 +122,63 @@ def test_a_request_key_that_is_used_again_gives_new_keys():
             test.advance(days=3)
             subscribe.call_sync("ada")
     assert len({key for _, key in charges}) == 3 * 7
+
+
+def _restore(test, backup, *, after):
+    """Replace a test's logs, as a restore does `after` the time of their backup."""
+    logs, time_ns = deepcopy(backup)
+    test._logs, test._group.now_ns = logs, time_ns
+    test.restart()
+    test._append(0, Kind.BATCH, [], [Evaluated(test._partitions[0].machine.results_resting_key_epoch(time_ns))])
+    test._group.now_ns += int(after.total_seconds()) * 10**9
+
+
+@pytest.mark.parametrize("partitions", [1, 3])
+@pytest.mark.parametrize("idle_days", [0, 3])
+def test_a_resent_request_gets_its_first_keys_and_a_month_later_new_ones(partitions, idle_days):
+    shop, keys = App("shop"), []
+
+    @shop.job
+    def pay(what: str) -> None:
+        keys.append(this_step().key)
+
+    @shop.command
+    def check_out() -> None:
+        pay.enqueue("directly")
+        shop.publish("sold", "ada", shop.now())
+
+    @shop.subscribe(shop, "sold")
+    def ship(name: str) -> None:
+        pay.enqueue("for an event")
+
+    def keys_of(key):
+        keys.clear()
+        check_out.using(key=key).call_sync()
+        test.advance(seconds=1)
+        return set(keys)
+
+    with shop.test(now=datetime(2020, 2, 1, tzinfo=UTC)) as test:
+        test.advance(days=idle_days, seconds=1)
+        backup = deepcopy(test._logs), test._now_ns
+        other, first = keys_of("cart-6"), keys_of("cart-7")
+        _restore(test, backup, after=timedelta(days=5))
+        if partitions > 1:
+            test.split(partitions=partitions)
+        assert keys_of("cart-7") == first
+        test.advance(hours=23)
+        assert keys_of("cart-6") == other
+        test.advance(days=30)
+        assert len(keys_of("cart-8") | keys_of("cart-7") | first | other) == 8
+
+
+def test_the_restore_command_rests_the_epoch_of_keys(tmp_path):
+    with running("serve", f"{__name__}:app") as node, app.connect(node.url):
+        assert ropewalk("backup", f"{tmp_path}/backup", "--url", node.url).returncode == 0
+        first = charge_once.using(key="cart-7").call_sync()
+    assert ropewalk("restore", f"{tmp_path}/backup", "--engine", f"sqlite:{tmp_path}/new").returncode == 0
+    with app.open(f"sqlite:{tmp_path}/new") as node:
+        assert len(node.partitions[0].partition.machine.store.get(KEY_EPOCH)) == NUMBER_BYTES
+        assert charge_once.using(key="cart-7").call_sync() == first
 
 
 def test_an_event_that_is_delivered_again_gives_its_job_the_same_key(tmp_path):

@@ -19,6 +19,7 @@ from ropewalk.app.database.rows.codecs import INVALID, Codec, reason_of, to_fini
 from ropewalk.app.database.rows.encodings import encoded_field_in
 from ropewalk.app.database.rows.forms import SCALARS
 from ropewalk.app.database.rows.layouts import layout_of, rewritten
+from ropewalk.app.database.transactions.seeds import next_event_seed
 from ropewalk.app.database.transactions.transaction import current
 from ropewalk.app.errors import AppUsageError, user_line
 from ropewalk.core.codec import encode_value
@@ -121,4 +122,4 @@ def publish(code: Publisher, kind: str, subject: str, data: object) -> None:
             "row's key, or a dict with the fields that subscribers may read."
         )
     transaction.inherited_bytes += len(stamp)
-    transaction.events.append(Event(kind, subject, encoded, stamp))
+    transaction.events.append(Event(kind, subject, encoded, stamp, next_event_seed(transaction, kind, subject)))

@@ -128,8 +128,8 @@ class PendingWork(msgspec.Struct):
         for schedule in self.schedules:
             yield f"  {schedule.service}, schedule {schedule.schedule}"
         if self.kafka_sinks:
-            yield "These Kafka sinks send the events of repeated work under new ids, also with --paused."
-            yield "Their consumers must deduplicate by a business key:"
+            yield "These Kafka sinks send the events of repeated work again, also with --paused."
+            yield "An event keeps its id only if its data is the same:"
         for sink in self.kafka_sinks:
             yield f"  {sink.service}, events to {sink.topic}"
         # An empty queue that is paused must be resumed too.
@@ -239,6 +239,16 @@ async def mark_restored_apps(engine: Engine, head: Head, work: PendingWork) -> N
         # A new partition without records gets the gate from its parent.
         if at.service in work.stopped_commands and at.reached.position != START:
             await _stop_commands(engine, PartitionId(at.service, at.partition, at.partitions))
+    apps = await apps_in(head, engine)
+    for at in head.partitions.values():
+        if at.service in apps and at.reached.position != START:
+            await _rest_key_epoch(engine, PartitionId(at.service, at.partition, at.partitions), head.time_ns)
+
+
+async def _rest_key_epoch(engine: Engine, place: PartitionId, time_ns: int) -> None:
+    partition = await recovered_partition(engine, place)
+    if results := cast(AppState, partition.machine).results_resting_key_epoch(max(time_ns, partition.time_ns)):
+        await _append(engine, place, partition, results)
 
 
 def _has_moved_table(machine: AppState) -> bool:

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final, NoReturn, cast
 import msgspec
 
 from ropewalk.core.attention import STALLED_S, Finding
+from ropewalk.core.codec import checksum
 from ropewalk.core.event_readers import ReaderMode
 from ropewalk.core.trace_context import UNTRACED
 from ropewalk.errors import Rejected, sentence
@@ -207,13 +208,16 @@ class _Sink:
             is_wanted = event.kind not in self.internal if self.kinds is None else event.kind in self.kinds
             if is_wanted:
                 origin = Origin(log, numbered.number, numbered.time_ns)
-                if self.skip and origin.event_id in self.skip:
-                    LOG.warning("%s skips the event %s for %s.", self.feed.name, origin.event_id, self.subscriber)
+                # A consumer takes two messages with one id for equal, so other data gets another id.
+                id_ = f"{self.feed.name}-{checksum(event.seed, event.data).hex()}" if event.seed else origin.event_id
+                if self.skip and id_ in self.skip:
+                    LOG.warning("%s skips the event %s for %s.", self.feed.name, id_, self.subscriber)
                     continue
                 trace = told_headers(page.traces.get(numbered.number, UNTRACED))
                 # An event without data must not become a tombstone.
                 data = event.data or _NIL
                 cloud = attributes_of(origin, kind=event.kind, subject=event.subject, data=data, trace=trace)
+                cloud = msgspec.structs.replace(cloud, id=id_)
                 value = data if cloud.data is msgspec.UNSET else bytes(cloud.data)
                 yield numbered.time_ns, OutgoingMessage(event.subject.encode(), value, headers_of(cloud))
 

@@ -140,6 +140,7 @@ class EventView(msgspec.Struct, frozen=True):
     data: object
     trace: Mapping[str, str] | msgspec.UnsetType = msgspec.UNSET
     stamp: bytes | msgspec.UnsetType = msgspec.UNSET
+    seed: bytes | msgspec.UnsetType = msgspec.UNSET
 
 
 class Events(msgspec.Struct, frozen=True):
@@ -281,6 +282,7 @@ def _view_of(numbered: NumberedEvent, context: bytes, *, with_stamp: bool) -> Ev
         data,
         trace,
         (with_stamp and event.stamp) or msgspec.UNSET,
+        (with_stamp and event.seed) or msgspec.UNSET,
     )
 
 

@@ -5,6 +5,7 @@ import json
 import re
 from dataclasses import replace
 from datetime import datetime
+from shutil import copytree, rmtree
 
 import pytest
 from click.testing import CliRunner
@@ -60,9 +61,9 @@ def test_an_event_is_a_cloud_event_in_binary_mode(kafka):
     paid, closed = kafka.messages(topic)
     headers = {name: value.decode() for name, value in paid.headers()}
     assert datetime.fromisoformat(headers.pop("ce_time")).timestamp() == pytest.approx(time_ns / 1e9, abs=1e-3)
+    assert re.fullmatch("shop-[0-9a-f]{32}", headers.pop("ce_id"))
     assert headers == {
         "ce_specversion": "1.0",
-        "ce_id": f"shop-0-1-{time_ns:x}",
         "ce_source": "/shop/0",
         "ce_type": "paid",
         "ce_subject": "zoë",
@@ -125,6 +126,34 @@ def test_events_that_have_left_memory_wait_on_disk_for_kafka(mock, tmp_path):
     assert numbers_in(mock, topic) == {"ada": ["x"]}
 
 
+def test_a_request_that_is_resent_to_an_earlier_copy_gives_its_events_the_same_ids(mock, tmp_path):
+    topic = mock.topic()
+    app = with_kafka(App("shop"), topic)
+
+    @app.command
+    def pay(cents: int) -> None:
+        app.publish("paid", "ada", cents)
+        app.publish("paid", "ada", cents)
+
+    async def run(folder, *calls):
+        async with app.open(f"sqlite:{folder}") as node:
+            for key, cents in calls:
+                await pay.using(key=key).call(cents)
+            if calls:
+                await until(lambda: has_sent_all(node))
+
+    data = tmp_path / "data"
+    asyncio.run(run(data))
+    copytree(data, tmp_path / "earlier")
+    asyncio.run(run(data, ("a", 5), ("b", 5)))
+    for each in data.iterdir():
+        rmtree(each) if each.is_dir() else each.unlink()
+    copytree(tmp_path / "earlier", data, dirs_exist_ok=True)
+    asyncio.run(run(data, ("b", 5), ("a", 6)))
+    ids = [dict(each.headers())["ce_id"] for each in mock.messages(topic)]
+    assert (ids[4:6], len(set(ids))) == (ids[2:4], 6)
+
+
 def test_no_event_passes_one_that_the_broker_refuses(mock, caplog):
     topic = mock.topic(settings={"batch.num.messages": 2})
     app = writer_to(topic)
@@ -137,7 +166,7 @@ def test_no_event_passes_one_that_the_broker_refuses(mock, caplog):
 
     asyncio.run(main())
     assert numbers_in(mock, topic) == {"ada": [*range(10)]}
-    assert "The event writer-0-1-" in caplog.text
+    assert "The event writer-" in caplog.text
     assert "too large" in caplog.text
 
 
@@ -259,7 +288,7 @@ def test_a_restore_lists_the_sink_whose_events_get_new_ids(kafka, tmp_path):
 
     asyncio.run(main())
     restored = CliRunner().invoke(cli, ["restore", f"{tmp_path}/backup", "--engine", f"sqlite:{tmp_path}/copy"])
-    assert f"by a business key:\n  writer, events to {topic.alias}\n" in restored.output
+    assert f"its data is the same:\n  writer, events to {topic.alias}\n" in restored.output
 
 
 @pytest.mark.parametrize(

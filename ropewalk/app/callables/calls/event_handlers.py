@@ -115,7 +115,9 @@ def handlers_by_event(code: Subscriber) -> dict[tuple[str, str], tuple[str, Hand
     return {event: (name, each) for name, each in (later | handler_contracts(code)).items() for event in each.events}
 
 
-def message_for(code: Subscriber, source: str, event: ReceivedEvent, trace: Mapping[str, str], stamp: bytes) -> bytes:
+def message_for(
+    code: Subscriber, source: str, event: ReceivedEvent, trace: Mapping[str, str], stamp: bytes, seed: bytes = b""
+) -> bytes:
     """Return the inbox message that runs an event's handler, if it has one. Its arguments are validated only then."""
     if (found := code.derived[handlers_by_event, code].get((source, event.kind))) is None:
         return b""
@@ -128,7 +130,7 @@ def message_for(code: Subscriber, source: str, event: ReceivedEvent, trace: Mapp
         with suppress(ValueError):
             values[positional[0]] = int(event.subject)
     arguments = to_json(values)
-    seed = with_time(checksum(to_json((event.log, event.number, event.time_ns))), event.time_ns)
+    seed = with_time(seed or checksum(to_json((event.log, event.number, event.time_ns))), event.time_ns)
     return InboxEntry(command, msgspec.Raw(arguments), rule.key_of(arguments), seed=seed, stamp=stamp).encoded()
 
 

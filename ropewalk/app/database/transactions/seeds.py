@@ -1,15 +1,14 @@
-"""Seeds, from which a command that a restore repeats derives the same ids for its jobs and workflow runs.
+"""Seeds, from which a command that a restore repeats derives the same ids for its jobs, runs and events.
 
     a command that is       has its seed from
     enqueued                its enqueuer's seed, or else the time and place of its enqueuing
     scheduled               the schedule's name and due time
-    an event's handler      the event's log, number and time
+    an event's handler      the event's seed, or else its log, number and time
     a topic's handler       the message's CloudEvents id, or else its partition, offset and timestamp
     an internal step        its run and its name
     a linked call           the id and the time of its row in the outbox
     a `unique_key` request  its idempotency key
-
-Any other request has none: its key may be used again after a day, and a log position after a restore.
+    any other request       its caller's idempotency key, its partition key, and the epoch: see `key_epochs`
 
 An id depends on the function and its arguments, not on the order of the calls. The repeated command may see other
 rows, and must not give one customer's job the key of another's.
@@ -31,6 +30,8 @@ from ropewalk.core.codec import checksum
 
 _TIMED: Final = b"\xfftime\xff"
 _TIME_END: Final = len(_TIMED) + 8
+_EVENT: Final = "/event"
+"""In place of an app's name, which has no slash."""
 
 
 class ArgumentForms(Protocol):
@@ -83,6 +84,11 @@ def next_seed(transaction: Transaction, app: str, call: Call, arguments: Argumen
 def next_nonce(transaction: Transaction, app: str, id_: str) -> int:
     """Return the nonce for a job that a command enqueues with a key, or 0 if the command has no seed."""
     return int.from_bytes(_derived(transaction, app, id_, b"")[:7]) if transaction.seed else 0
+
+
+def next_event_seed(transaction: Transaction, kind: str, subject: str) -> bytes:
+    """Return the seed for an event of a command, or no bytes if the command has none. Its data may have the time."""
+    return _derived(transaction, _EVENT, kind, subject.encode()) if transaction.seed else b""
 
 
 def _derived(transaction: Transaction, app: str, name: str, json: bytes) -> bytes:

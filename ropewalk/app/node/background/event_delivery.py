@@ -7,7 +7,7 @@ Checked by: tests/app/test_connected.py
 """
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -58,9 +58,10 @@ class _AppSubscription(Subscription):
     def receivers(self) -> int:
         return 1
 
-    def route(self, event: ReceivedEvent, trace: Mapping[str, str], stamp: bytes) -> tuple[int, bytes] | None:
+    def route(self, event: ReceivedEvent, view: EventView) -> tuple[int, bytes] | None:
         self.backpressure.note_event()
-        return (0, message) if (message := message_for(self.code, self.name, event, trace, stamp)) else None
+        message = message_for(self.code, self.name, event, view.trace or {}, view.stamp or b"", view.seed or b"")
+        return (0, message) if message else None
 
     @property
     def stored_name(self) -> str:

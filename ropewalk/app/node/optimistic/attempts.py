@@ -18,8 +18,9 @@ from ropewalk.app.callables.calls.functions import Command
 from ropewalk.app.database import messages
 from ropewalk.app.database.rows.definitions import StoredTable
 from ropewalk.app.database.store.overlay import CommandOverlay, Readable
-from ropewalk.app.database.store.schema import COUNTS, PREFIX_BYTES, SCHEMA
+from ropewalk.app.database.store.schema import COUNTS, KEY_EPOCH, PREFIX_BYTES, SCHEMA
 from ropewalk.app.database.store.total_pages import Groups, read_totals
+from ropewalk.app.database.transactions import key_epochs
 from ropewalk.app.database.transactions.transaction import Deferred, Transaction
 from ropewalk.app.errors import Refuse
 from ropewalk.app.node.optimistic.messages import Attempt, PageRead, Verdict
@@ -44,9 +45,10 @@ _BATCH_RUN_S: Final = 0.02
 
 _EXPRESSED: Final = frozenset(
     {
-        *("store", "tables", "place", "time_ns", "line", "id", "caller", "call"),  # the inputs
+        *("store", "tables", "place", "time_ns", "line", "id", "caller", "call", "seed"),  # the inputs
         *("events", "sent"),  # the effects that an attempt has besides its writes
         *("has_ended", "origins", "inherited_bytes", "before_commit", "used_rows"),  # of no use after the run
+        "seeded_calls",
     }
 )
 """The attributes of a transaction that an attempt may change. A change of any other needs the leader."""
@@ -196,6 +198,8 @@ class Attempter:
         """Run at least the first of the requests. Each sees the writes of those before it. Raises DamagedFile."""
         batch, tables = AttemptedBatch([], [], []), self._current_tables()
         record = AppEvaluation(self._state, tables or {}, time_ns=time_ns, follows=START)
+        # Only the leader advances it.
+        record.key_epoch = (record.store.get(KEY_EPOCH) or b"-")[: key_epochs.NUMBER_BYTES]
         unchanged = self._other_state(self._runner.new_transaction(record.store, None))
         commands = record.code.commands
         # Processor time decides, since on a starved machine each batch would be tiny. The other clock is cheaper.
@@ -249,6 +253,9 @@ class Attempter:
         transaction, reads = runner.transaction, runner.reads
         if not isinstance(reply, bytes) or self._other_state(transaction) != unchanged:
             return Verdict.UNSUPPORTED
+        if transaction.seeded_calls:
+            # Its ids depend on the epoch, so the leader must have the same.
+            reads.get(KEY_EPOCH)
         size = reads.size() + runner.size
         if size + len(reply) > ATTEMPT_BYTES_MAX:
             return Verdict.TOO_LARGE

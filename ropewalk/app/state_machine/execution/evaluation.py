@@ -40,9 +40,9 @@ from ropewalk.app.database.rows.codecs import INVALID
 from ropewalk.app.database.rows.definitions import StoredTable, TableDefinition
 from ropewalk.app.database.rows.unknown_fields import UnknownMember
 from ropewalk.app.database.store.overlay import Overlay
-from ropewalk.app.database.store.schema import ORIGIN, QUEUE, SCHEMA, SPLIT_PLAN, Schema, prefix_of
+from ropewalk.app.database.store.schema import KEY_EPOCH, ORIGIN, QUEUE, SCHEMA, SPLIT_PLAN, Schema, prefix_of
 from ropewalk.app.database.store.version_store import VersionStore
-from ropewalk.app.database.transactions import queue, retry_permits
+from ropewalk.app.database.transactions import key_epochs, queue, retry_permits
 from ropewalk.app.database.transactions.expiry import EXPIRE, table_of_timer
 from ropewalk.app.database.transactions.history import record_versions
 from ropewalk.app.database.transactions.inbox import ORDERED
@@ -234,6 +234,8 @@ class AppEvaluation:
 
     is_exclusive = owes_record = is_full = is_routine = has_messages = _holds_batches = False
     pause_ns = 0
+    key_epoch = b""
+    """The number in the seeds of this record's requests, once `read_key_epoch` has found it."""
     _arrived_ns = 0
     """When the running enqueued command entered the inbox, if it may be an event."""
 
@@ -307,6 +309,18 @@ class AppEvaluation:
             self.store.writes[SCHEMA] = msgspec.msgpack.encode(needed)
         if self.store.get(ORIGIN) is None:
             self.store.writes[ORIGIN] = self.time_ns.to_bytes(8)
+        if self.store.get(KEY_EPOCH) is None:
+            # A backup from before the first request needs it too.
+            self.read_key_epoch()
+
+    def read_key_epoch(self) -> bytes:
+        """Set and return `key_epoch`, after advancing it if that is due."""
+        stored = self.store.get(KEY_EPOCH)
+        epoch = key_epochs.current(stored, time_ns=self.time_ns, period_ns=self._leader.applied.replies_kept_ns)
+        if epoch is not stored:
+            self.store.writes[KEY_EPOCH] = epoch
+        self.key_epoch = epoch[: key_epochs.NUMBER_BYTES]
+        return self.key_epoch
 
     def take_split_step(self, step: messages.SplitStep, outgoing: Sequence[Message]) -> None:
         """Add a split's step and messages to the record, before anything else."""
@@ -398,19 +412,19 @@ class AppEvaluation:
         if call.stamp and name not in commands:
             replies.append(messages.NOT_DEPLOYED)
             return None
-        if (
-            name in commands
-            and request_id != NO_ID
-            and (commands[name].is_internal or (commands[name].has_unique_key and not call.seed))
-        ):
-            # No other request has this id. Only a schedule or a step sends an internal command.
-            call = msgspec.structs.replace(call, seed=request_id)
         if self._may_reroute and not _has_begun(waiter) and self._reroutes(call):
             replies.append(messages.REROUTE)
             return None
         if self.size >= 4 * RECORD_RESULT_BYTES or (self._ran_s >= self.timeout_s and replies):
             replies.append(messages.later("The earlier commands of this request have filled its record."))
             return None
+        if name in commands and request_id != NO_ID and (commands[name].is_internal or not call.seed):
+            seed = request_id
+            # Only a schedule or a step sends an internal command, and neither uses an id twice.
+            if not (commands[name].is_internal or commands[name].has_unique_key):
+                # Another partition may run the same id with other arguments.
+                seed = (self.key_epoch or self.read_key_epoch()) + call.partition_key.encode() + request_id
+            call = messages.StampedCall(name, call.arguments, call.partition_key, seed, call.stamp)
         try:
             reply = messages.RESULT + self._runner.run(call, len(replies) + 1, caller, waiter, request_id)
             # A result that was converted for its caller has its own mark.

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 import pytest
 
 from ropewalk.app.database.store.overlay import scan
-from ropewalk.app.database.store.schema import ORIGIN, SCHEMA
+from ropewalk.app.database.store.schema import KEY_EPOCH, ORIGIN, SCHEMA
 from ropewalk.app.node.optimistic import attempts
 from ropewalk.app.node.optimistic.messages import MARK
 from ropewalk.app.node.optimistic.setup import with_attempts
@@ -114,8 +114,9 @@ async def _run(app, setup, batches, *, is_optimistic):
             outcomes.append(Outcome(results, merged_ids == [[each.id for each in batch.requests]]))
         [partition] = leader.partitions
         stored = dict(scan(partition.partition.machine.store, b"", None))
-        del stored[ORIGIN], stored[SCHEMA]
-        return outcomes, stored, [each.event for each in (await partition.read_events(0)).events]
+        del stored[KEY_EPOCH], stored[ORIGIN], stored[SCHEMA]
+        events = (await partition.read_events(0)).events
+        return outcomes, stored, [(each.event.kind, each.event.subject, each.event.data) for each in events]
 
 
 async def _together(node, requests):
