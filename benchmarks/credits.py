@@ -85,7 +85,9 @@ def bookings_of(customer: str, limit: int) -> Page[Booking]:
 
 def api() -> object:
     """Return a FastAPI program with the app inside, for `uvicorn --factory`."""
-    from fastapi import FastAPI
+    from fastapi import Depends, FastAPI
+
+    from benchmarks.login import signed_in
 
     program = FastAPI(lifespan=app.lifespan(os.environ["BENCH_ENGINE"]))
     program.include_router(app.router(register, move, hold, customer))
@@ -95,4 +97,5 @@ def api() -> object:
         return await customer.call(id)
 
     program.get("/health")(lambda: True)
+    program.include_router(app.router(move, hold, customer), prefix="/private", dependencies=[Depends(signed_in)])
     return program

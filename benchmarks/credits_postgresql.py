@@ -12,8 +12,10 @@ from hashlib import sha256
 from typing import Annotated, Any
 
 import asyncpg
-from fastapi import FastAPI, Header, HTTPException, Response
+from fastapi import Depends, FastAPI, Header, HTTPException, Response
 from pydantic import BaseModel, Field
+
+from benchmarks.login import signed_in
 
 Amount = Annotated[Decimal, Field(ge=0, decimal_places=2)]
 Key = Annotated[str, Header(alias="Idempotency-Key")]
@@ -78,3 +80,9 @@ async def hold(body: Hold, key: Key) -> Response:
     return await _reply(
         "SELECT hold($1, $2, $3, $4, $5, $6)", key, body, body.customer, body.day, body.slot, body.price
     )
+
+
+_LOGIN = [Depends(signed_in)]
+api.get("/private/queries/customer", dependencies=_LOGIN)(customer)
+api.post("/private/commands/move", dependencies=_LOGIN)(move)
+api.post("/private/commands/hold", dependencies=_LOGIN)(hold)

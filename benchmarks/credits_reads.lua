@@ -3,7 +3,8 @@
 dofile(debug.getinfo(1, "S").source:match("^@(.*/)") .. "credits.lua")
 
 local customers, has_writes = tonumber(os.getenv("BENCH_CUSTOMERS")), os.getenv("BENCH_WRITES")
-local path = os.getenv("BENCH_PATH") or "/queries/customer"
+local path = os.getenv("BENCH_PATH") or prefix .. "/queries/customer"
+local headers = {Authorization = authorization}
 local command, sent, unanswered_commands = request, 0, 0
 
 function request()
@@ -12,7 +13,7 @@ function request()
       unanswered_commands = unanswered_commands + 1
       return command()
    end
-   return wrk.format("GET", path .. "?id=c" .. math.random(customers) - 1)
+   return wrk.format("GET", path .. "?id=c" .. math.random(customers) - 1, headers)
 end
 
 function is_right(status, body)

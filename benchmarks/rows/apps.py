@@ -1,15 +1,16 @@
 """An app with Pydantic rows, beside the same application on FastAPI, asyncpg and PostgreSQL.
 
 wrk sends `move` and `hold` in turn over 64 connections, each with an Idempotency-Key, and every write is synced. All
-servers run at once, and are loaded in turn. The peer runs with one worker and with two, and the faster counts.
-The peer with an ORM is bound by Python, so it has two.
+servers run at once, and are loaded in turn. The peer and the app inside FastAPI run with one worker and with two,
+and the faster counts. The peer with an ORM is bound by Python, so it has two.
 """
 
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
+from functools import partial
 from itertools import islice
 from pathlib import Path
 from random import Random
@@ -36,39 +37,28 @@ _CUSTOMERS = 10_000
 _UVICORN = ("uvicorn", "--log-level", "warning", "--no-access-log")
 _PEER = "FastAPI, asyncpg and PostgreSQL 15"
 _ORM_PEER = "FastAPI, SQLAlchemy's ORM and PostgreSQL 15"
+_INSIDE, _PEERS = ("inside", "inside twice"), ("peer", "peers")
+"""The servers with one worker and with two."""
+
 _LARGE, _SMALL, _PAGE = 10_000_000, 10_000, 20
 
 
 def run(setting: Setting) -> Result:
     """Measure commands a second, spread over all customers and for one."""
-    with _servers(setting, "serve", "inside", "peer", "peers", "orm") as servers:
-        runs = [*((name, {}) for name in servers), *((name, {"hot": 1}) for name in ("serve", "peer", "peers"))]
-        rates: dict[tuple[str, bool], list[float]] = {}
-        for number in range(setting.scale.rounds + 1):
-            setting.tell(f"round {number}")
-            for name, hot in runs:
-                done = servers[name].load("credits.lua", setting.scale.seconds, {"customers": _CUSTOMERS, **hot})
-                rates.setdefault((name, bool(hot)), []).append(done.per_second)
-
-    def against(name: str, what: str, must: float, aim: float, *, hot: bool = False) -> Measure:
-        rate, *peers = (median(rates[each, hot][1:]) for each in (name, "peer", "peers"))
-        details = {"commands/s": rate, "peer's commands/s": max(peers)}
-        return Measure(
-            f"app: {what}, against {_PEER}", "times", rate / max(peers), must=must, aim=aim, details=details
-        )
-
-    def against_orm(name: str, what: str) -> Measure:
-        rate, orm = (median(rates[each, False][1:]) for each in (name, "orm"))
-        details = {"commands/s": rate, "peer's commands/s": orm}
-        return Measure(f"app: {what}, against {_ORM_PEER}", "times", rate / orm, details=details)
-
+    with _servers(setting, "serve", *_INSIDE, *_PEERS, "orm") as servers:
+        rates_of = partial(_rates, setting, servers, "credits.lua", setting.scale.seconds)
+        spread = rates_of(list(servers))
+        hot = rates_of(["serve", *_PEERS], hot=1)
+        guarded = rates_of([*_INSIDE, *_PEERS], login=1)
+    against = partial(_against, "commands/s")
     return Result(
         [
-            against("serve", "ropewalk serve", 2.8, 4),
-            against("serve", "ropewalk serve, all callers on one customer", 4, 6, hot=True),
-            against("inside", "inside FastAPI", 1.3, 2),
-            against_orm("serve", "ropewalk serve"),
-            against_orm("inside", "inside FastAPI"),
+            against("ropewalk serve", spread, ["serve"], must=2.8, aim=4),
+            against("ropewalk serve, all callers on one customer", hot, ["serve"], must=4, aim=6),
+            against("inside FastAPI", spread, _INSIDE, must=1.5, aim=2),
+            against("inside FastAPI, behind Depends", guarded, _INSIDE),
+            against("ropewalk serve", spread, ["serve"], with_orm=True),
+            against("inside FastAPI", spread, _INSIDE, with_orm=True),
             Measure("app: one test with app.test, from set-up to end", "ms", _test_ms(), False, must=20, aim=5),
         ]
     )
@@ -76,24 +66,52 @@ def run(setting: Setting) -> Result:
 
 def run_reads(setting: Setting) -> Result:
     """Measure strong queries of one customer by GET: alone, and with one command for every nine."""
-    measures, seconds = [], setting.scale.seconds * 2 / 3
-    with _servers(setting, "serve", "inside", "peer", "peers") as servers:
-        for mix, writes in {"reads of one row": {}, "nine reads to one write": {"writes": 1}}.items():
-            ours = {"serve": mix}
-            if not writes:
-                ours["inside"] = f"{mix} inside FastAPI"
-            rates: dict[str, list[float]] = {name: [] for name in (*ours, "peer", "peers")}
-            for number in range(setting.scale.rounds + 1):
-                setting.tell(f"{mix}, round {number}")
-                for name, rounds in rates.items():
-                    done = servers[name].load("credits_reads.lua", seconds, {"customers": _CUSTOMERS, **writes})
-                    rounds.append(done.per_second)
-            peer = max(median(rates[name][1:]) for name in ("peer", "peers"))
-            for name, what in ours.items():
-                rate = median(rates[name][1:])
-                details = {"calls/s": rate, "peer's calls/s": peer}
-                measures.append(Measure(f"app: {what}, against {_PEER}", "times", rate / peer, details=details))
-    return Result(measures)
+    with _servers(setting, "serve", *_INSIDE, *_PEERS) as servers:
+        rates_of = partial(_rates, setting, servers, "credits_reads.lua", setting.scale.seconds * 2 / 3)
+        reads = rates_of(list(servers))
+        guarded = rates_of([*_INSIDE, *_PEERS], login=1)
+        mixed = rates_of(["serve", *_PEERS], writes=1)
+    against = partial(_against, "calls/s")
+    return Result(
+        [
+            against("reads of one row", reads, ["serve"]),
+            against("reads of one row inside FastAPI", reads, _INSIDE, must=1.7, aim=2.5),
+            against("reads of one row inside FastAPI, behind Depends", guarded, _INSIDE),
+            against("nine reads to one write", mixed, ["serve"]),
+        ]
+    )
+
+
+def _rates(
+    setting: Setting, servers: Mapping[str, Served], script: str, seconds: float, names: Sequence[str], **options: int
+) -> dict[str, float]:
+    """Load the named servers in turn, and return their median rates. The first round warms them up."""
+    rates: dict[str, list[float]] = {name: [] for name in names}
+    for number in range(setting.scale.rounds + 1):
+        setting.tell(", ".join([*options, f"round {number}"]))
+        for name, rounds in rates.items():
+            rounds.append(servers[name].load(script, seconds, {"customers": _CUSTOMERS, **options}).per_second)
+    return {name: median(rounds[1:]) for name, rounds in rates.items()}
+
+
+def _against(
+    unit: str,
+    what: str,
+    rates: Mapping[str, float],
+    ours: Sequence[str],
+    *,
+    with_orm: bool = False,
+    must: float | None = None,
+    aim: float | None = None,
+) -> Measure:
+    """Compare the fastest of `ours` with the fastest peer."""
+    rate = max(rates[name] for name in ours)
+    peer_rate = rates["orm"] if with_orm else max(rates[name] for name in _PEERS)
+    name, details = (
+        f"app: {what}, against {_ORM_PEER if with_orm else _PEER}",
+        {unit: rate, f"peer's {unit}": peer_rate},
+    )
+    return Measure(name, "times", rate / peer_rate, must=must, aim=aim, details=details)
 
 
 def run_inside(setting: Setting, *, workers: int) -> Result:
@@ -200,19 +218,20 @@ def _servers(setting: Setting, *names: str) -> Iterator[dict[str, Served]]:
                 env={"BENCH_CHECKPOINTS": str(folder / "checkpoints")},
             ),
             "inside": _inside(setting, workers=1),
+            "inside twice": _inside(setting, workers=2),
             "peer": served([*_UVICORN, "benchmarks.credits_postgresql:api"], env=database),
             "peers": served([*_UVICORN, "benchmarks.credits_postgresql:api", "--workers", 2], env=database),
             "orm": served([*_UVICORN, "benchmarks.credits_orm:api", "--workers", 2], env=database),
         }
         servers = {name: stack.enter_context(starts[name]) for name in names}
-        for name in servers.keys() & {"serve", "timed", "inside"}:
+        for name in servers.keys() & {"serve", "timed", *_INSIDE}:
             _register(servers[name])
         yield servers
 
 
 def _inside(setting: Setting, workers: int) -> AbstractContextManager[Served]:
     command = [*_UVICORN, "--factory", "benchmarks.credits:api", "--workers", workers]
-    return served(command, env={"BENCH_ENGINE": f"sqlite:{setting.folder / 'inside'}"})
+    return served(command, env={"BENCH_ENGINE": f"sqlite:{setting.folder}/inside-{workers}"})
 
 
 def _register(server: Served) -> None:

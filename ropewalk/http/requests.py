@@ -246,6 +246,9 @@ def priority_of(request: Request, *, usual: Priority = DEFAULT_PRIORITY) -> Prio
 def level_of(request: Request) -> ReadLevel:
     """Return the request's read level. Raises Problem (400) if it is invalid."""
     token = header(request, _TOKEN)
+    url = request.scope["query_string"]
+    if token is None and b"level" not in url and b"%" not in url:
+        return STRONG
     query = request.query_params
     level = query.get("level", "strong")
     if token is not None and "level" in query:

@@ -37,7 +37,8 @@ SUBJECTS: Final = (
         "wrk sends commands over 64 connections, each with an `Idempotency-Key`, to servers that are loaded in turn. "
         "The app moves credits between Pydantic rows and holds seats. Its peer is the same application on FastAPI, "
         "asyncpg and PostgreSQL, with the faster of one and two workers. It is tuned: a command is one call of a "
-        "stored function. A second peer has the commands in SQLAlchemy's ORM, on two workers. "
+        "stored function. A second peer has the commands in SQLAlchemy's ORM, on two workers. Inside FastAPI the app "
+        "has the faster of one and two workers too. Behind `Depends`, both sides check a header in a dependency. "
         "A read fetches one customer by GET, which "
         "the peer does with one prepared statement that returns JSON. Rows that name no protocol run in one "
         "process. Under overload, calls arrive on a timetable at three times the rate that a partition can hold.",
@@ -348,6 +349,12 @@ HEADLINES: Final = (
         _FASTAPI,
         f"app: reads of one row inside FastAPI, against {_FASTAPI}",
     ),
+    _rates(
+        "The same reads behind `Depends`",
+        "calls/s",
+        _FASTAPI,
+        f"app: reads of one row inside FastAPI, behind Depends, against {_FASTAPI}",
+    )._replace(is_required=False),
     Headline(
         "Time until an idle worker starts a job",
         "ms",

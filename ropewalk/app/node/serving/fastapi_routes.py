@@ -1,8 +1,8 @@
 """An app's commands and queries as FastAPI routes, with the paths, headers and responses of `ropewalk serve`.
 
 FastAPI runs the user's dependencies, but neither parses the body nor encodes the result: the function's own codecs
-do. So the schemas reach FastAPI's document through `openapi_extra` and `fastapi_components`. This is the only module
-that imports FastAPI.
+do. So the schemas reach FastAPI's document through `openapi_extra` and `fastapi_components`. Only this module and
+`fastapi_shortcuts` import FastAPI.
 
 Checked by: tests/app/test_web.py
 """
@@ -13,7 +13,7 @@ import re
 import signal
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 from fastapi import APIRouter
@@ -28,19 +28,19 @@ from ropewalk.app.node.live.event_stream import EVENT_STREAM, Ending, stream_res
 from ropewalk.app.node.local_backend import EmbeddedBackend
 from ropewalk.app.node.serving.aliases import aliased_bodies, aliased_result
 from ropewalk.app.node.serving.fastapi_components import model_of
+from ropewalk.app.node.serving.fastapi_shortcuts import with_shortcut
 from ropewalk.app.node.serving.router_spans import traced
 from ropewalk.app.node.serving.routes import (
     bodies_of,
     check_posted_url,
     error_response,
-    level_in_url,
     level_parameters_of,
     path_of,
     response_of,
     summary_of,
 )
 from ropewalk.app.node.serving.schemas import FIELD_NAMES, problem_schema, request_schema, response_schema
-from ropewalk.app.node.serving.url_arguments import ALL_AS_JSON, arguments_in_url
+from ropewalk.app.node.serving.url_arguments import ALL_AS_JSON, arguments_among, parameters_in
 from ropewalk.core.callers import Caller
 from ropewalk.core.limits import COMMAND_BYTES_MAX
 from ropewalk.errors import RopewalkError
@@ -56,12 +56,17 @@ from ropewalk.http.requests import (
     check_size,
     deadline_s_of,
     has_media_type,
+    header,
     key_of,
     level_of,
     priority_of,
 )
 from ropewalk.observability.metrics import access_refused
 from ropewalk.runtime.operations import COMMAND_PARAMETERS, JSON, LEVEL_PARAMETERS, STAMP, Parameter
+from ropewalk.storage.read_levels import STRONG
+
+_STAMP: Final = STAMP.lower().encode()
+_NO_STORE: Final = b"cache-control", b"no-store"
 
 
 def router_of(
@@ -80,9 +85,10 @@ def router_of(
         is_get, result = method == "GET", function.codecs["return"]
         if by_alias and result.has_models and not result.is_pydantic:
             raise AppUsageError(f"`by_alias` can't rename the models inside the struct that {function.name} returns.")
+        endpoint = _endpoint(function, backend, is_get=is_get, by_alias=by_alias)
         router.add_api_route(
             path_of(function),
-            traced(_endpoint(function, backend, is_get=is_get, by_alias=by_alias), router.prefix + path_of(function)),
+            with_shortcut(traced(endpoint, router.prefix + path_of(function))),
             methods=[method],
             name=f"{function.name}_by_url" if is_get else function.name,
             summary=summary_of(function),
@@ -97,6 +103,9 @@ def _endpoint(
 ) -> Callable[..., Awaitable[Response]]:
     is_command = isinstance(function, Command)
     is_restricted = function.is_restricted
+    levels = [each.name for each in level_parameters_of(function)]
+    has_level = not is_get or len(levels) == len(LEVEL_PARAMETERS)
+    url_names = frozenset([*function.signature.parameters, *levels, ALL_AS_JSON])
 
     async def endpoint(request: Request, response: Response) -> Response:
         claim = None
@@ -112,8 +121,8 @@ def _endpoint(
             if caller is not None:
                 claim = admit(request.scope, caller)
             body, deadline_s = await _body_of(request), deadline_s_of(request)
-            json = _url_arguments(function, request, body) if is_get else body or b"{}"
-            call = function.call_from(json, request.headers.get(STAMP, ""))
+            json = _url_arguments(function, request, body, url_names) if is_get else body or b"{}"
+            call = function.call_from(json, header(request, _STAMP) or "")
             # A dependency may take a parameter with an argument's name.
             if not is_get and not getattr(request.scope.get("route"), "dependencies", ()):
                 check_posted_url(function, request, body)
@@ -124,7 +133,7 @@ def _endpoint(
                     key=key_of(request), priority=priority_of(request), deadline_s=deadline_s, caller=caller
                 )
             else:
-                level = level_in_url(function, request) if is_get else level_of(request)
+                level = level_of(request) if has_level else STRONG
                 options = Options(level=level, deadline_s=deadline_s, caller=caller)
             has_aliases = by_alias and function.results.codec.is_pydantic and FIELD_NAMES not in request.headers
             if is_get and wants_stream(request):
@@ -143,8 +152,8 @@ def _endpoint(
         finally:
             if claim is not None:
                 claim.close()
-        if is_get and "cache-control" not in response.headers:
-            answer.headers["cache-control"] = "no-store"
+        if is_get and not (response.raw_headers and "cache-control" in response.headers):
+            answer.raw_headers = [*[each for each in answer.raw_headers if each[0] != _NO_STORE[0]], _NO_STORE]
         # These are the headers and cookies that dependencies have set.
         answer.raw_headers += response.raw_headers
         return answer
@@ -152,15 +161,15 @@ def _endpoint(
     return endpoint
 
 
-def _url_arguments(query: Function[Any, Any], request: Request, body: bytes) -> bytes:
+def _url_arguments(query: Function[Any, Any], request: Request, body: bytes, known: frozenset[str]) -> bytes:
     if body:
         # A dependency that checks the arguments in the body would otherwise approve of other ones.
         raise bad_request("A GET has its arguments in the URL. Send no body, or use POST.")
-    # Other parameters may be meant for a dependency.
-    check_query(
-        request, [*query.signature.parameters, *(each.name for each in level_parameters_of(query)), ALL_AS_JSON]
-    )
-    return arguments_in_url(query, request.scope["query_string"], others=request.query_params)
+    given = parameters_in(query, request.scope["query_string"])
+    if not known.issuperset(given):
+        # Other parameters may be meant for a dependency.
+        check_query(request, known)
+    return arguments_among(query, given, others=given)
 
 
 def _endings(backend: Backend, query: Function[Any, Any], request: Request) -> list[Ending]:

@@ -9,7 +9,7 @@ Checked by: tests/app/test_live_http.py
 
 from collections.abc import Collection, Mapping
 from typing import Any, Final
-from urllib.parse import parse_qs
+from urllib.parse import unquote
 
 import msgspec
 
@@ -24,15 +24,32 @@ _Schema = Mapping[str, Any]
 
 def arguments_in_url(function: Function[Any, Any], query: bytes, *, others: Collection[str]) -> bytes:
     """Return the arguments in a query string as a JSON object. `others` may be there too. Raises Refuse (422)."""
-    parameters = function.signature.parameters
+    return arguments_among(function, parameters_in(function, query), others=others)
+
+
+def parameters_in(function: Function[Any, Any], query: bytes) -> dict[str, list[str]]:
+    """Parse a query string as `parse_qs` does with blank values, but sooner. Raises Refuse (422)."""
+    given: dict[str, list[str]] = {}
     try:
-        given = parse_qs(query.decode(), keep_blank_values=True, errors="strict")
+        for pair in query.decode().replace("+", " ").split("&"):
+            name, _, text = pair.partition("=")
+            if "%" in pair:
+                name, text = unquote(name, errors="strict"), unquote(text, errors="strict")
+            if pair:
+                given.setdefault(name, []).append(text)
     except UnicodeError:
         raise _invalid(function, "The URL's arguments are not UTF-8. Use `encodeURIComponent`.") from None
-    whole = given.pop(ALL_AS_JSON, [])
+    return given
+
+
+def arguments_among(
+    function: Function[Any, Any], given: Mapping[str, list[str]], *, others: Collection[str]
+) -> bytes:
+    """Do as `arguments_in_url` does, for a parsed query string."""
+    parameters, whole = function.signature.parameters, given.get(ALL_AS_JSON)
     given = {name: texts for name, texts in given.items() if name in parameters or name not in others}
     if whole:
-        if given or len(whole) > 1:
+        if given.keys() - {ALL_AS_JSON} or len(whole) > 1:
             raise _invalid(function, f"`{ALL_AS_JSON}` has all arguments. Pass it once, and no other.")
         return whole[0].encode()
     arguments: dict[str, object] = {}
