@@ -74,17 +74,13 @@ def value_groups(
         yield values
 
 
-def bulk_page_rows(transaction: Transaction) -> int:
-    """Return the `rows_max` of pages whose rows are not decoded one by one."""
-    rows_max = 0 if transaction.pacer is None else transaction.pacer.page_rows
-    return rows_max and max(rows_max, _SLICED_PAGE_ROWS // transaction.place.partitions)
-
-
 def _groups(
     transaction: Transaction, prefix: bytes, keys: Keys, reverse: bool
 ) -> Iterator[list[tuple[bytes, bytes]]]:
     start, stop, gaps = keys
-    rows_max = bulk_page_rows(transaction)
+    rows_max = 0 if transaction.pacer is None else transaction.pacer.page_rows
+    if rows_max:
+        rows_max = max(rows_max, _SLICED_PAGE_ROWS // transaction.place.partitions)
     _continue(transaction)
     for page in pages(transaction.store, prefix + start, prefix + stop, reverse=reverse, rows_max=rows_max):
         for at in range(0, len(page), _GROUP_ROWS):

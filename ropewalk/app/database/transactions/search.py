@@ -1,7 +1,7 @@
 """The entries of a range whose rows have some words, behind `Rows.matching`.
 
 An index with `words=` lists the keys of each word's rows: its postings. No one plan suits all words, and no
-statistics are stored. So a search gives equal work to three plans, and follows the one that proves cheap:
+statistics are stored. So a search shares its work among three plans, and follows the one that proves cheap:
 
     a rare word     its postings end soon. Their rows are looked up, and sorted in the order of the range
     a common word   the range is walked, and each row's text is read. A page fills before the postings end
@@ -11,9 +11,9 @@ Promise:    each plan gives the same entries, and the choice depends only on wha
 Checked by: tests/app/database/test_search.py
 """
 
-from bisect import bisect_left
+from bisect import bisect_left, insort
 from collections.abc import Iterator, Sequence
-from itertools import chain
+from itertools import chain, compress
 from operator import itemgetter
 from typing import Final, NamedTuple
 
@@ -21,21 +21,29 @@ from ropewalk.app.database.key_placement.view import Pairs
 from ropewalk.app.database.rows.definitions import IndexDefinition, TableDefinition
 from ropewalk.app.database.store.keys import END, encode_key, first_value
 from ropewalk.app.database.store.overlay import pages
-from ropewalk.app.database.transactions.field_scans import bulk_page_rows
 from ropewalk.app.database.transactions.row_reader import Keys, RowReader, open_rows
 from ropewalk.app.database.transactions.transaction import ready_index
 
 _FIRST_POSTINGS: Final = 256
 """Postings of each word that are read before any row."""
 
-_POSTINGS_PER_TEXT: Final = 128
-"""Postings that take as long to read as one row's text takes to look up and split."""
+_POSTINGS_PER_TEXT: Final = 2
+"""Postings that are read for each text of a row that lacks a term, times the misses for each hit."""
+
+_MISSES_PER_HIT_MAX: Final = 128
+"""Bounds that factor. A text takes as long as 25 postings, so these then get ten times the time."""
+
+_ENTRIES_PER_CANDIDATE: Final = 4
+"""Entries that take as long to read as it takes to find a posting's row in its key."""
 
 _ENTRIES_PER_LOOKUP: Final = 16
 """Entries of the range that take as long to walk as one row takes to look up."""
 
 _FIRST_LOOKUPS: Final = 64
 """Rows of a rare word that are looked up without trying a walk."""
+
+_PAGE_ROWS: Final = 256
+"""The longest page that the store reads in compiled code."""
 
 _TEXT_END: Final = len(b"\0\0")
 
@@ -61,23 +69,20 @@ def matching_pages(
     """Yield the pages of a range of a table or index as the store has them, with only the matching rows."""
     transaction, _, prefix = open_rows(definition, index)
     start, stop = prefix + keys[0], prefix + keys[1]
-    search, walked = _Search(terms), 0
-    walk = pages(transaction.store, start, stop, first=64, reverse=reverse, rows_max=bulk_page_rows(transaction))
-    while not search.has_rare_word(_FIRST_LOOKUPS + walked // _ENTRIES_PER_LOOKUP):
+    search = _Search(terms, len(definition.key))
+    walk = pages(transaction.store, start, stop, first=64, reverse=reverse, rows_max=_PAGE_ROWS)
+    while (few := search.few_candidates()) is None:
         if (page := next(walk, None)) is None:
             return
         transaction.checkpoint()
         row_keys = [key[len(prefix) :] for key, _ in page] if index is None else [*map(itemgetter(1), page)]
-        entries = dict(zip(page, row_keys, strict=True))
-        for entry in search.filtered(entries):
-            if search.has_other_words(entries[entry]):
-                yield [entry]
+        for at in search.possible(row_keys):
+            if search.matches(row_keys[at]):
+                yield [page[at]]
         start, stop = (start, page[-1][0]) if reverse else (page[-1][0] + b"\0", stop)
-        walked += len(page)
-    found = _entries_of(definition, index, search.rare_rows(len(definition.key)))
-    remaining = {entry: key for entry, key in found if start <= entry[0] < stop}
+    remaining = {entry: key for entry, key in _entries_of(definition, index, few) if start <= entry[0] < stop}
     for entry in sorted(remaining, reverse=reverse):
-        if search.has_other_words(remaining[entry]):
+        if search.matches(remaining[entry]):
             yield [entry]
 
 
@@ -86,6 +91,7 @@ class _Postings:
 
     def __init__(self, term: Term) -> None:
         self.term, self.is_complete = term, False
+        self.start = f" {term.word}"
         self.keys: list[bytes] = []
         self._pages = chain.from_iterable(map(self._pages_of, term.sources))
         self._wanted = 0
@@ -109,70 +115,86 @@ class _Postings:
     def _pages_of(self, source: Source) -> Iterator[Pairs]:
         transaction, _, prefix = open_rows(source.table, source.definition)
         start = prefix + source.values + encode_key(self.term.word)[:-_TEXT_END]
-        for page in pages(transaction.store, start, start + END, first=64, rows_max=bulk_page_rows(transaction)):
+        for page in pages(transaction.store, start, start + END, first=64, rows_max=_PAGE_ROWS):
             transaction.checkpoint()
             yield page
 
 
 class _Search:
-    """The postings of all terms, as far as they have been read."""
+    """The postings of all terms as far as they have been read, for rows whose keys have `key_fields` fields."""
 
-    def __init__(self, terms: Sequence[Term]) -> None:
-        self._postings = [*map(_Postings, terms)]
+    def __init__(self, terms: Sequence[Term], key_fields: int) -> None:
+        self._postings, self._key_fields = [*map(_Postings, terms)], key_fields
         self._complete: list[_Postings] = []
+        """The rarest first."""
+        self._candidates: set[bytes] | None = None
+        """The rows that have all complete terms, once listing them is cheap."""
+        self._walked = self._misses = self._hits = 0
         self._note_complete()
 
-    def has_rare_word(self, rows_max: int) -> bool:
-        """Return True if a term is known to have at most this many rows."""
-        return bool(self._complete) and len(self._complete[0].keys) <= rows_max
+    def few_candidates(self) -> list[bytes] | None:
+        """Return the keys of all rows that may match, if looking them up is cheaper than walking on."""
+        if not self._complete:
+            return None
+        if self._candidates is None:
+            work = self._walked + sum(len(each.keys) for each in self._postings)
+            if len(rarest := self._complete[0].keys) > _FIRST_LOOKUPS + work // _ENTRIES_PER_CANDIDATE:
+                return None
+            keys = {_first_values(key, self._key_fields) for key in rarest}
+            for postings in self._complete[1:]:
+                keys = set(filter(postings.has, keys))
+            self._candidates = keys
+        is_few = len(self._candidates) <= _FIRST_LOOKUPS + self._walked // _ENTRIES_PER_LOOKUP
+        return sorted(self._candidates) if is_few else None
 
-    def rare_rows(self, key_fields: int) -> list[bytes]:
-        """Return the keys of the rows that have the rarest term, and lack no other one as far as is known."""
-        keys = dict.fromkeys(_first_values(key, key_fields) for key in self._complete[0].keys)
-        return [key for key in keys if all(each.has(key) for each in self._complete)]
-
-    def filtered(self, entries: dict[tuple[bytes, bytes], bytes]) -> Pairs:
-        """Return the entries, given with their rows' keys, that lack no term as far as is known."""
-        kept = [*entries]
+    def possible(self, keys: list[bytes]) -> Sequence[int]:
+        """Return the places of the keys that lack no complete term."""
+        self._walked += len(keys)
+        places: Sequence[int] = range(len(keys))
+        if self._candidates is not None:
+            return [*compress(places, map(self._candidates.__contains__, keys))]
         for postings in self._complete:
-            kept = [entry for entry in kept if postings.has(entries[entry])]
-        return kept
+            places = [at for at in places if postings.has(keys[at])]
+        return places
 
-    def has_other_words(self, key: bytes) -> bool:
+    def matches(self, key: bytes) -> bool:
         """Return True if a row has all terms. That reads its texts, unless the postings suffice."""
         if not all(each.has(key) for each in self._complete):
             return False
-        missing = [each.term for each in self._postings if not each.is_complete or _may_expire(each.term)]
-        for source in dict.fromkeys(source for term in missing for source in term.sources):
-            missing = self._missing_after(source, key, missing)
-        return not missing
-
-    def _missing_after(self, source: Source, key: bytes, terms: list[Term]) -> list[Term]:
-        """Return the terms that are not in the source's rows whose keys begin with `key`."""
-        if not any(source in term.sources for term in terms):
-            return terms
-        self._keep_pace()
-        for row in RowReader(source.table, None, None).rows((key, key + END, ()), 4, False, False, self._keep_pace):
-            values = source.definition.values_of(row)
-            if values is not None and source.definition.encoded(values) == source.values:
-                text = " ".join(["", *source.definition.words_of(row)])
-                terms = [term for term in terms if source not in term.sources or f" {term.word}" not in text]
-                if not terms:
+        missing = [each for each in self._postings if not each.is_complete or _may_expire(each.term)]
+        texts = 1
+        for source in dict.fromkeys(source for each in missing for source in each.term.sources):
+            for words in _words_below(source, key) if missing else ():
+                missing = [each for each in missing if not (source in each.term.sources and each.start in words)]
+                texts += 1
+                if not missing:
                     break
-            self._keep_pace()
-        return terms
-
-    def _keep_pace(self) -> None:
-        """Read as many postings as match the work on one text."""
-        if incomplete := [each for each in self._postings if not each.is_complete]:
-            for each in incomplete:
-                each.read(_POSTINGS_PER_TEXT // len(incomplete) + 1)
-            self._note_complete()
+        if not missing:
+            self._hits += 1
+            return True
+        self._misses += 1
+        # The more texts a hit takes, the less likely they fill a page first.
+        share = min(self._misses // (self._hits + 1) + 1, _MISSES_PER_HIT_MAX)
+        # One complete term spares more texts than several that are half read.
+        max(missing, key=lambda each: len(each.keys)).read(texts * share * _POSTINGS_PER_TEXT)
+        self._note_complete()
+        return False
 
     def _note_complete(self) -> None:
-        complete = [each for each in self._postings if each.is_complete]
-        if len(complete) > len(self._complete):
-            self._complete = sorted(complete, key=lambda each: len(each.keys))
+        for postings in self._postings:
+            if postings.is_complete and postings not in self._complete:
+                insort(self._complete, postings, key=lambda each: len(each.keys))
+                if self._candidates is not None:
+                    self._candidates = set(filter(postings.has, self._candidates))
+                self._misses = self._hits = 0
+
+
+def _words_below(source: Source, key: bytes) -> Iterator[str]:
+    """Yield the words of each of the source's rows whose key begins with this one. A space precedes each word."""
+    index = source.definition
+    for row in RowReader(source.table, None, None).rows((key, key + END, ()), 4, False, False, lambda: None):
+        if (values := index.values_of(row)) is not None and index.encoded(values) == source.values:
+            yield " ".join(["", *index.words_of(row)])
 
 
 def _entries_of(
