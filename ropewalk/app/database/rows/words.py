@@ -10,8 +10,7 @@ Checked by: tests/app/database/test_search.py
 
 import unicodedata
 from collections.abc import Iterable
-from functools import cache, lru_cache
-from importlib import metadata
+from functools import cache
 from typing import Final
 
 import regex
@@ -33,11 +32,15 @@ _IGNORED: Final = regex.compile(
 )
 """Accents, optional vowel points and invisible characters. Other marks, as of Devanagari, belong to their word."""
 
-_OTHER_LATIN: Final = regex.compile(r"(?V1)[\p{Latin}--\p{ASCII}]")
-"""Letters such as ł and ø, which don't decompose. Transliterating other scripts would merge their homophones."""
+_CHARACTERS: Final = "".join(map(chr, range(4 << 16)))
+"""The planes of Unicode that have letters."""
+
+_LATIN_AS_ASCII: Final = {
+    ord(each): anyascii(each).lower() or each for each in regex.findall(r"\p{Latin}", _CHARACTERS)
+}
+"""For letters such as ł and ø, which don't decompose. Transliterating other scripts would merge their homophones."""
 
 _ASCII_SEPARATORS: Final = {code: " " for code in range(128) if not _WORD.match(chr(code))}
-_PLANES_WITH_LETTERS: Final = 4
 
 
 def words_in(texts: Iterable[str]) -> set[str]:
@@ -52,22 +55,14 @@ def words_in(texts: Iterable[str]) -> set[str]:
 @cache
 def rules_checksum() -> str:
     """Return a text that changes when `words_in` may give other results, as after an update of Unicode's tables."""
-    characters = "".join(map(chr, range(_PLANES_WITH_LETTERS << 16)))
-    patterns = _UNSPACED_RUN, _WORD, _IGNORED, _OTHER_LATIN
-    classes = [[match.span() for match in pattern.finditer(characters)] for pattern in patterns]
-    versions = _RULES_VERSION, WORD_CHARS_MAX, unicodedata.unidata_version, metadata.version("anyascii")
-    return checksum(repr((versions, classes)).encode()).hex()
+    classes = [[match.span() for match in each.finditer(_CHARACTERS)] for each in (_UNSPACED_RUN, _WORD, _IGNORED)]
+    rules = _RULES_VERSION, WORD_CHARS_MAX, unicodedata.unidata_version, classes, _LATIN_AS_ASCII
+    return checksum(ascii(rules).encode()).hex()
 
 
 def _folded(text: str) -> str:
     decomposed = unicodedata.normalize("NFKD", unicodedata.normalize("NFKD", text).casefold())
-    composed = unicodedata.normalize("NFC", _IGNORED.sub("", decomposed))
-    return str(_OTHER_LATIN.sub(lambda letter: _as_ascii(letter[0]), composed))
-
-
-@lru_cache(maxsize=2_048)
-def _as_ascii(letter: str) -> str:
-    return anyascii(letter).lower() or letter
+    return unicodedata.normalize("NFC", _IGNORED.sub("", decomposed)).translate(_LATIN_AS_ASCII)
 
 
 def _split(text: str) -> list[str]:
