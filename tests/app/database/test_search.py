@@ -151,10 +151,11 @@ def compare(code, rng):
 @pytest.mark.parametrize("seed", range(4))
 def test_a_search_finds_what_a_scan_finds_by_every_plan(seed, partitions, monkeypatch):
     # Small bounds give these few rows the plans of many.
-    monkeypatch.setattr(search, "_FIRST_POSTINGS", [1, 1, 70, 256][seed])
+    monkeypatch.setattr(search, "_FIRST_POSTINGS", [1, 12, 30, 256][seed])
     monkeypatch.setattr(search, "_POSTINGS_PER_TEXT", [0, 1, 2, 2][seed])
     monkeypatch.setattr(search, "_FIRST_LOOKUPS", [0, 3, 0, 64][seed])
-    monkeypatch.setattr(search, "_ENTRIES_PER_LOOKUP", [1, 2, 16, 16][seed])
+    monkeypatch.setattr(search, "_ENTRIES_PER_LOOKUP", [1, 16, 16, 16][seed])
+    monkeypatch.setattr(search, "_ENTRIES_PER_CANDIDATE", [4, 1, 1, 4][seed])
     code, found = desk(), 0
     with code.app.test(partitions=partitions):
         for step in range(10):
