@@ -260,7 +260,7 @@ def test_a_dead_letter_gets_only_the_migrations_that_it_has_missed(changes, fee,
 
         @shop.command
         def sell() -> None:
-            shop.publish("sold", "ada", value)
+            shop.publish("sold", "", value)
 
         @mail.subscribe(shop, "sold")
         def note(name: str, data: row) -> None:

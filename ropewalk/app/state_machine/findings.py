@@ -10,6 +10,7 @@ from ropewalk.app.callables.registry import Registry
 from ropewalk.app.database.store.schema import QUEUE, QUEUE_END
 from ropewalk.app.database.transactions.queue import ENQUEUED, due_ns_of, parked_commands
 from ropewalk.app.state_machine.execution.scheduler import QueueScheduler
+from ropewalk.app.state_machine.execution.subject_holds import held_events
 from ropewalk.app.state_machine.splits.protocol import SplitStage
 from ropewalk.app.state_machine.state import AppState
 from ropewalk.core.attention import STALLED_S, Finding
@@ -58,6 +59,21 @@ def parked_findings(state: AppState) -> Iterator[Finding]:
         for name, reason in parked.reasons.items():
             problem = f"Enqueued runs of {name} wait in {log}."
             yield Finding("timers", f"{log} {name}", problem, reason, _DEPLOY, due_ns_of(first[0][0]))
+
+
+def held_event_findings(state: AppState) -> Iterator[Finding]:
+    """Yield a finding while events wait behind dead letters."""
+    if (held := held_events(state.store)) is not None:
+        log, least = state.place.log_name, "" if held.is_complete else "at least "
+        yield Finding(
+            "held_events",
+            log,
+            f"{log} holds {least}{held.events:,} event{'s' * (held.events > 1)} of "
+            f"{held.subjects:,} subject{'s' * (held.subjects > 1)}.",
+            "An earlier event with the same subject or key has failed.",
+            "See `ropewalk dead-letters list`, and retry or discard the dead letters that hold them.",
+            held.since_ns,
+        )
 
 
 def unknown_job_findings(code: Registry, node: "Node") -> Iterator[Finding]:

@@ -30,7 +30,8 @@ dead_letters = Group(
     "dead-letters",
     help=(
         "List, retry and discard failed messages and timers.\n\n"
-        "A message or timer fails when the service's code raises an exception for it."
+        "A message or timer fails when the service's code raises an exception for it. In an app, a failed event "
+        "holds the later events of its subject until you retry or discard it."
     ),
 )
 
@@ -48,6 +49,8 @@ def _shown(row: Json) -> Json:
     what = str(row.get("call") or row["command"])
     if row.get("is_cancelled"):
         what = f"(cancelled) {what}"
+    if holds := row.get("holds"):
+        what = f"(holds {holds} later event{'s' * (holds != 1)}) {what}"
     return {**row, "since": moment(row["time_ns"]), "what": what}
 
 

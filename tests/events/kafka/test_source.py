@@ -280,14 +280,19 @@ def take(key: str, value: TYPE) -> None:
         return [each["data"] for each in httpx.get(f"{server.url}/events/0").json()["events"]]
 
     with running("serve", "before:app", "--engine", "sqlite:data", folder=tmp_path) as server:
-        until_sync(lambda: taken(server) == [0, 2, 3])
+        until_sync(
+            lambda: (
+                [each.get("holds") for each in httpx.get(f"{server.url}/aside").json()["items"]] == [None, 3, None]
+            )
+        )
+        assert taken(server) == [0]
         letters = str(asked(server, "dead-letters", "list"))
         assert f"offset 1 of {topic.name}/0" in letters
         assert f"offset 3 of {topic.name}/0" in letters
         server.stop()
     with running("serve", "after:app", "--engine", "sqlite:data", folder=tmp_path) as server:
         ropewalk("dead-letters", "retry", "--url", server.url)
-        until_sync(lambda: taken(server) == [0, 2, 3, "one", None])
+        until_sync(lambda: taken(server) == [0, "one", 2, None, 3])
 
 
 def test_a_header_whose_name_is_not_utf_8_makes_only_its_message_a_dead_letter(mock, caplog):

@@ -1,7 +1,8 @@
 """Handlers of Kafka topics, and the call that a message becomes.
 
 A message enters the inbox as an event does. One that can't be a call's arguments gets the member `$unreadable` in
-their place, and fails when it runs. So it is a dead letter like any other, and its partition goes on.
+their place, and fails when it runs. So it is a dead letter, and its partition goes on. It holds
+no later message, since no retry can help it.
 A tombstone whose handler may not take it has its place in the further member `$tombstone`, for the error.
 
 Checked by: tests/events/kafka/test_handlers.py

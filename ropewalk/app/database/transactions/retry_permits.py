@@ -30,8 +30,8 @@ from ropewalk.core.partitioning import hash_of, partition_of_hash
 
 MARKER_BYTES: Final = len(QUEUE_KEYS + checksum(b""))
 
-_SUFFIX: Final = b"!"
-_UNDELAYED_SUFFIX: Final = b"0" + _SUFFIX
+SUFFIX: Final = b"!"
+_UNDELAYED_SUFFIX: Final = b"0" + SUFFIX
 
 
 class FailedCall(msgspec.Struct, frozen=True, array_like=True):
@@ -100,7 +100,7 @@ def revoke_group(transaction: Transaction, marker: bytes, *, is_undelayed: bool)
 
 def _read_group(transaction: Transaction, marker: bytes, *, is_undelayed: bool) -> Group:
     """Return one of a key's two groups."""
-    permit = marker + (_UNDELAYED_SUFFIX if is_undelayed else _SUFFIX)
+    permit = marker + (_UNDELAYED_SUFFIX if is_undelayed else SUFFIX)
     if transaction.view is not None:
         transaction.view.assign(permit, partition_of_hash(hash_of(marker.hex()), transaction.place.partitioning))
     stored = transaction.store.get(permit)
@@ -112,12 +112,12 @@ def _read_group(transaction: Transaction, marker: bytes, *, is_undelayed: bool) 
 
 def permit_of(row_key: bytes) -> bytes:
     """Return the store's key for the permit of one call."""
-    return QUEUE_KEYS + row_key + _SUFFIX
+    return QUEUE_KEYS + row_key + SUFFIX
 
 
 def is_permit(key: bytes) -> bool:
-    """Return True if a key of the store is a permit."""
-    return len(key) > MARKER_BYTES and key.startswith(QUEUE_KEYS) and key.endswith(_SUFFIX)
+    """Return True if a key of the store is a permit, or an entry of `execution.subject_holds`."""
+    return len(key) > MARKER_BYTES and key.startswith(QUEUE_KEYS) and key.endswith(SUFFIX)
 
 
 def _call_permit(transaction: Transaction, row_key: bytes) -> bytes:
@@ -128,7 +128,7 @@ def _call_permit(transaction: Transaction, row_key: bytes) -> bytes:
 
 
 def _write_group(transaction: Transaction, marker: bytes, group: Group) -> None:
-    permit, numbers = marker + _SUFFIX, f"{group.size}"
+    permit, numbers = marker + SUFFIX, f"{group.size}"
     if group.last_serial:
         permit, numbers = marker + _UNDELAYED_SUFFIX, f"{group.size} {group.last_serial}"
     value = f"{group.name.hex()} {numbers}-{hash_of(marker.hex()):016x}"

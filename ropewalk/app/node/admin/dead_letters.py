@@ -14,6 +14,8 @@ import msgspec
 
 from ropewalk.app.callables.calls.rerouting import active_partitions
 from ropewalk.app.database.transactions import queue
+from ropewalk.app.database.transactions.inbox import ORDERED
+from ropewalk.app.state_machine.execution.subject_holds import held_behind
 from ropewalk.app.state_machine.failed_calls import Term
 from ropewalk.app.state_machine.machine import AppMachine
 from ropewalk.errors import NotAccepted, OutcomeUnknown
@@ -23,6 +25,7 @@ from ropewalk.runtime.node import Node
 from ropewalk.runtime.partition.local import LocalPartition
 
 _WAIT_S: Final = 3.0
+_HELD_WAIT_S: Final = 0.5
 _POLL_S: Final = 0.01
 
 
@@ -58,6 +61,20 @@ async def _count(replica: LocalPartition, keys: list[bytes]) -> tuple[int, int]:
     return sum(key in failed for key in keys), sum(key not in failed and bool(store.get(key)) for key in keys)
 
 
+async def _held(node: Node, commands: Sequence[bytes]) -> list[int]:
+    keys, counts = [*map(_key_of, commands)], [0] * len(commands)
+    # A split leaves a dead letter behind, and moves its hold. The list must not depend on another partition.
+    for partition in node.partitions if any(key.endswith(ORDERED) for key in keys) else ():
+        with suppress(NotAccepted):
+            counts = [*map(max, counts, await _HELD.of(partition, keys, deadline_s=_HELD_WAIT_S))]
+    return counts
+
+
+async def _count_held(replica: LocalPartition, keys: list[bytes]) -> list[int]:
+    machine = cast(AppMachine, replica.partition.machine)
+    return [held_behind(machine.store, key) for key in keys]
+
+
 def _key_of(command: bytes) -> bytes:
     with suppress(msgspec.DecodeError, RecursionError):
         return queue.TRANSFERS.decode(command).key
@@ -65,5 +82,6 @@ def _key_of(command: bytes) -> bytes:
 
 
 _COUNT: Final = Inspection("app.retried", _count, question=list[bytes], result=tuple[int, int])
+_HELD: Final = Inspection("app.held_events", _count_held, question=list[bytes], result=list[int])
 
-APP_LETTERS: Final = QUEUED_LETTERS.to(QueuedLetters(_describe, _outcome))
+APP_LETTERS: Final = QUEUED_LETTERS.to(QueuedLetters(_describe, _outcome, _held))

@@ -182,16 +182,16 @@ class Attempter:
         self._row_prefixes: set[bytes] = set()
         """The prefixes of the rows and index entries that an attempt may write. A history needs the leader."""
         self._needs_leader = cache(_needs_leader)
-        self._runner = _AttemptRunner(AppEvaluation.execute)
+        no_queue: Any = None
+        self._runner = _AttemptRunner(AppEvaluation.execute, no_queue)
         self._other_state = _other_state(self._runner.transaction_type)
         # A run that doesn't count must not count as a call. The leader counts those that it takes.
         meters = {}
         for name, meter in machine.code.command_meters().items():
             meters[name] = FunctionMeter(machine.code.meters, meter.kind, name)
             meters[name].buckets = meter.buckets
-        no_scheduler: Any = None
         self._state = LeaderState(
-            machine, machine.code, no_scheduler, self._runner, None, machine.meter, lambda: inf, _never, meters
+            machine, machine.code, no_queue, self._runner, None, machine.meter, lambda: inf, _never, meters
         )
 
     def run(self, requests: Sequence[Request], time_ns: int, is_paused: Callable[[str], bool]) -> AttemptedBatch:

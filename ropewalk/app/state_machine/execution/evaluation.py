@@ -55,6 +55,7 @@ from ropewalk.app.errors import AppUsageError, Refuse, line_that_raised
 from ropewalk.app.state_machine.deploys import migrations
 from ropewalk.app.state_machine.execution.repairs import BuiltInCommand, built_in
 from ropewalk.app.state_machine.execution.scheduler import QueueScheduler, QueueTask
+from ropewalk.app.state_machine.execution.subject_holds import SubjectHolds
 from ropewalk.app.state_machine.followed_tables.messages import LINK_STEP
 from ropewalk.app.state_machine.spanning_locks.leases import WaitingCommand
 from ropewalk.app.state_machine.state import AppState, OwnResults
@@ -152,9 +153,10 @@ def count_refusal(meter: FunctionMeter | None, refusal: Refuse) -> None:
         meter.refused += 1
 
 
-def permit_retry(transaction: Transaction, task: QueueTask) -> None:
-    """Write the permits of an enqueued command that has failed. A built-in one can't be cancelled, and needs none."""
+def note_failure(transaction: Transaction, task: QueueTask, holds: SubjectHolds) -> None:
+    """Write the permits and the hold of an enqueued command that has failed. A built-in one needs neither."""
     if task.call.name.isidentifier():
+        holds.begin(transaction, task)
         marker = task.marker if task.failed is None else task.failed.marker
         task.failure = retry_permits.grant(transaction, task.key, task.call, marker, is_undelayed=task.is_undelayed)
 

@@ -9,8 +9,9 @@ from ropewalk.app.database.store.schema import Schema
 from ropewalk.app.database.transactions import queue
 from ropewalk.app.database.transactions.transaction import Deferred, Transaction
 from ropewalk.app.state_machine.deploys import migrations
-from ropewalk.app.state_machine.execution.evaluation import STOPPING, AppEvaluation, Execute, permit_retry
+from ropewalk.app.state_machine.execution.evaluation import STOPPING, AppEvaluation, Execute, note_failure
 from ropewalk.app.state_machine.execution.scheduler import QueueTask
+from ropewalk.app.state_machine.execution.subject_holds import SubjectHolds, Turn
 from ropewalk.core.callers import Caller
 from ropewalk.core.machine import NO_ID
 from ropewalk.core.proposal import Waiter
@@ -21,8 +22,8 @@ class LocalRunner:
 
     _record: AppEvaluation
 
-    def __init__(self, execute: Execute) -> None:
-        self._execute = execute
+    def __init__(self, execute: Execute, holds: SubjectHolds) -> None:
+        self._execute, self._holds = execute, holds
 
     def begin_record(self, record: AppEvaluation) -> None:
         """Work on this record."""
@@ -69,8 +70,14 @@ class LocalRunner:
             writes = transaction.store.writes
         before = {each: store.writes.get(each) for each in writes}
         store.writes.update(writes)
+        turn = None
+        if self._holds.concern(task):
+            turn = self._holds.enter(transaction := self._bookkeeping(), task)
+            if turn is Turn.HELD:
+                self._record.keep(transaction, task.call.name, 0, sum(map(len, transaction.store.writes.values())))
+                return b""
         try:
-            return self.run(task.call, 0) if is_permitted and self._record.may_run(task) else b""
+            result = self.run(task.call, 0) if is_permitted and self._record.may_run(task) else b""
         except Deferred:
             store.restore(before)
             raise
@@ -78,9 +85,13 @@ class LocalRunner:
             raise
         except BaseException:
             transaction = self._bookkeeping()
-            permit_retry(transaction, task)
+            note_failure(transaction, task, self._holds)
             store.writes.update(transaction.store.writes)
             raise
+        if turn is Turn.FIRST:
+            size = self._holds.leave(transaction := self._bookkeeping(), task)
+            self._record.keep(transaction, task.call.name, 0, size)
+        return result
 
     def _bookkeeping(self) -> Transaction:
         record = self._record

@@ -51,11 +51,12 @@ from ropewalk.app.state_machine.execution.evaluation import (
     Execute,
     MustWait,
     Tables,
-    permit_retry,
+    note_failure,
 )
 from ropewalk.app.state_machine.execution.local_runner import LocalRunner
 from ropewalk.app.state_machine.execution.repairs import ERASE_DELETED
 from ropewalk.app.state_machine.execution.scheduler import QueueScheduler, QueueTask
+from ropewalk.app.state_machine.execution.subject_holds import SubjectHolds, Turn
 from ropewalk.app.state_machine.spanning_commands.agreement import report_of
 from ropewalk.app.state_machine.spanning_commands.backfill import PAUSE_MAX_NS, LockedBackfill
 from ropewalk.app.state_machine.spanning_commands.commit_clock import CommitClock
@@ -109,6 +110,8 @@ class _Attempt(msgspec.Struct):
     outcome: bytes | BaseException = b""
     writes: RoutedWrites = []
     size: int = 0
+    knows_holds: bool = False
+    """False if the partition had no holds, so that an event has not read its subject's."""
 
 
 class _StandInTransaction(Transaction):
@@ -139,10 +142,11 @@ class LockingRunner:
         scheduler: QueueScheduler,
         placement_of: Callable[[Tables], Placement],
         mailbox: Mailbox,
+        holds: SubjectHolds,
     ) -> None:
-        self._mailbox = mailbox
+        self._mailbox, self._holds = mailbox, holds
         self._execute, self._coordinator, self._clock, self._scheduler = execute, coordinator, clock, scheduler
-        self._placement_of, self._local, self._backfill = placement_of, LocalRunner(execute), LockedBackfill()
+        self._placement_of, self._local, self._backfill = placement_of, LocalRunner(execute, holds), LockedBackfill()
 
     @property
     def waiters_max(self) -> int:
@@ -351,6 +355,8 @@ class LockingRunner:
         if command.attempt is not None and not self._placement.has_keyspaces_of(command.attempt.view.placement):
             command.attempt = None
             leases.leave_all(command)
+        if task and command.attempt is not None and not command.attempt.knows_holds and self._holds.concern(task):
+            command.attempt = None
         time_ns, now_ns, kept = 0, self._record.time_ns, command.attempt
         if is_outdated := kept is not None and self._clock.is_outdated(command, kept.view, kept.transaction, now_ns):
             command.attempt = None
@@ -461,10 +467,17 @@ class LockingRunner:
             CommandOverlay(view), record.tables, record.place, time_ns or record.time_ns, "", b"", caller, view
         )
         transaction.id = self._clock.run_id(transaction.time_ns)
-        attempt, view.call = _Attempt(view, transaction, task), call
+        attempt, view.call = _Attempt(view, transaction, task, knows_holds=self._holds.exist), call
         try:
-            if task and not (queue.dequeue(transaction, task.key) and record.may_run(task)):
-                return attempt
+            turn = None
+            if task:
+                is_permitted = queue.dequeue(transaction, task.key)
+                if self._holds.concern(task) and (turn := self._holds.enter(transaction, task)) is Turn.HELD:
+                    attempt.size = sum(map(len, transaction.store.writes.values()))
+                    return attempt
+                if not (is_permitted and record.may_run(task)):
+                    attempt.size = self._holds.leave(transaction, task) if turn is Turn.FIRST else 0
+                    return attempt
             if command is not None and command.runs >= RUNS_MAX and view.has_limits:
                 detail = f"{call.name} still needs other rows after the limit of {RUNS_MAX} runs across partitions."
                 raise Refuse("too_large", f"{detail} Do the work in parts, or keep its rows in one partition.", 413)
@@ -475,6 +488,8 @@ class LockingRunner:
                     attempt.outcome, attempt.size = self._execute(record, transaction, call, bool(task))
             if view.failure is not None:
                 raise view.failure
+            if task and turn is Turn.FIRST:
+                attempt.size += self._holds.leave(transaction, task)
             record.time_ns = self._clock.after(view, transaction, record.time_ns)
         except STOPPING:
             raise
@@ -492,7 +507,8 @@ class LockingRunner:
         )
         if task and not isinstance(error, Deferred):
             queue.dequeue(attempt.transaction, task.key)
-            permit_retry(attempt.transaction, task)
+            note_failure(attempt.transaction, task, self._holds)
+            attempt.knows_holds = self._holds.exist
 
     def _routed(self, attempt: _Attempt, call: Call) -> _Attempt:
         attempt.writes = self._coordinator.route(attempt.view, attempt.transaction.store.writes)
