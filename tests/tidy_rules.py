@@ -128,7 +128,7 @@ SUPERVISORS = {
     "ropewalk/coordination/jobs/worker.py::Worker._run",
     "ropewalk/runtime/service.py::Service.partition_about",
     "ropewalk/errors.py::described",
-    "ropewalk/app/callables/calls/source_credentials.py::_current_key",
+    "ropewalk/events/source_credentials.py::_current_key",
     "ropewalk/host/threads.py::_do",
     "ropewalk/host/suspendable.py::run_suspendable",
     "ropewalk/host/suspendable.py::run_suspendable.run",

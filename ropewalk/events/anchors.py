@@ -3,18 +3,27 @@
 An anchor is an event's number, followed by `ANCHOR_BITS` bits of a checksum of its time. So anchors grow as cursors
 do, and a mailbox stores the newest one like a cursor, under a second sender that has no messages.
 
-Not given:  a check once the anchor's event is no longer retained; one replaced log in a million passes by chance.
+Once that event is no longer retained, the identity of the source's data decides. A remote source's is stored under a
+third sender, `IDENTITIES`, as a serial number followed by 40 bits of the identity.
+
+Not given:  noticing a restore once the anchor's event is gone; one replaced log in a million passes by chance.
 Checked by: tests/events/test_subscriptions.py
 """
 
+from collections.abc import Mapping
+from hashlib import blake2b
+from typing import Final
 from zlib import crc32
 
-from ropewalk.core.mailbox import ANCHOR_BITS
-from ropewalk.errors import NotAccepted
+from ropewalk.core.mailbox import ANCHOR_BITS, EVENTS
+from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.http.builtin_routes import event_routes
-from ropewalk.http.builtin_routes.event_routes import EventView, GetEvents
+from ropewalk.http.builtin_routes.event_routes import EventView, Feeds, GetEvents, GetFeeds
 from ropewalk.http.clients.client import ServiceClient
 from ropewalk.http.problems import Problem
+
+IDENTITIES: Final = f"{EVENTS}id:"
+_IDENTITY_BITS: Final = 40
 
 
 def anchor_of(event: EventView) -> int:
@@ -23,7 +32,33 @@ def anchor_of(event: EventView) -> int:
     return event.number << ANCHOR_BITS | checksum % 2**ANCHOR_BITS
 
 
-async def has_anchor(client: ServiceClient, partition: int, anchor: int) -> bool:
+def with_identity(stored: int, identity: str) -> int:
+    """Return the number that replaces a `stored` identity by another. It is the same number for the same identity."""
+    bits = int.from_bytes(blake2b(identity.encode(), digest_size=_IDENTITY_BITS // 8).digest())
+    serial, stored_bits = divmod(stored, 1 << _IDENTITY_BITS)
+    return stored if serial and bits == stored_bits else (serial + 1) << _IDENTITY_BITS | bits
+
+
+async def check_replay(
+    client: ServiceClient, feeds: Feeds, abandoned: Mapping[str, Mapping[int, int]], subscriber: str, name: str
+) -> None:
+    """Raise Rejected if a feed has one of the anchors, by partition, that a subscriber has under a former name."""
+    for former, anchors in abandoned.items():
+        for feed in feeds.partitions:
+            if await _has_anchor(client, feed.partition, anchors.get(feed.partition, 0)):
+                problem = f"{subscriber} has already read the feed of {name!r} as {former!r}."
+                raise Rejected(f"{problem} {replay_advice(name, former)}")
+
+
+def replay_advice(name: str, former: str) -> str:
+    """Say how to keep a former name's position, or to declare a replay."""
+    return (
+        f"To keep the position, subscribe with renamed_from={former!r}. "
+        f"To read the events again, pass after={{'{name}/0': 0}}."
+    )
+
+
+async def _has_anchor(client: ServiceClient, partition: int, anchor: int) -> bool:
     """Return True if a source's partition still retains the event of an anchor."""
     if not (number := anchor >> ANCHOR_BITS):
         return False
@@ -36,16 +71,18 @@ async def has_anchor(client: ServiceClient, partition: int, anchor: int) -> bool
     return bool(page.events) and anchor_of(page.events[0]) == anchor
 
 
-async def find_mismatch(client: ServiceClient, partition: int, anchor: int) -> str | None:
-    """Return how a source's partition contradicts an anchor, if it does."""
+async def find_mismatch(client: ServiceClient, partition: int, anchor: int, identity: int) -> str | None:
+    """Return how a source's partition contradicts an anchor and the stored `identity`, if it does."""
     if not (number := anchor >> ANCHOR_BITS):
         return None
     try:
         page = await client.ask(event_routes.EVENTS, GetEvents(partition, number - 1, limit=1))
     except Problem as error:
-        if error.name == event_routes.GONE:
-            return None
-        raise
+        if error.name != event_routes.GONE:
+            raise
+        present = identity and (await client.ask(event_routes.FEEDS, GetFeeds(describe=True))).identity
+        is_other = isinstance(present, str) and with_identity(identity, present) != identity
+        return "the source's data has another identity now" if is_other else None
     if page.events:
         return None if anchor_of(page.events[0]) == anchor else "another event has that number now"
     # A replica catches up only for a reader that is ahead of it.

@@ -7,7 +7,10 @@ Checked by: tests/events/test_readers.py
 
 import asyncio
 import logging
+from collections.abc import Callable
 from typing import Final, NoReturn
+
+from msgspec import UNSET, UnsetType
 
 from ropewalk.core.attention import STALLED_S, Finding
 from ropewalk.core.event_fields import Reads
@@ -24,10 +27,15 @@ _REFUSED_PAUSE_S: Final = 30.0
 
 
 class CursorCommitter:
-    """The commits for one source log. They follow the slowest of the subscriber's `receivers` partitions."""
+    """The commits for one source log. They follow the slowest of the subscriber's `receivers` partitions.
 
-    def __init__(self, client: ServiceClient, reader: str, log: str, *, receivers: int) -> None:
-        self._client, self._reader, self._log = client, reader, log
+    `identity` returns that of the subscriber's data, or an empty text.
+    """
+
+    def __init__(
+        self, client: ServiceClient, reader: str, log: str, identity: Callable[[], str], *, receivers: int
+    ) -> None:
+        self._client, self._reader, self._log, self._identity = client, reader, log, identity
         self._stored = [-1] * receivers
         self._through = -1
         self._rewinds = True
@@ -55,14 +63,17 @@ class CursorCommitter:
     async def register(self, reads: Reads) -> None:
         """Tell the source which kinds and fields the subscriber reads."""
         await self._has_position.wait()
-        await self._client.ask(COMMIT, CommitCursor(self._partition, self._reader, self._through, False, reads))
+        await self._client.ask(COMMIT, self._commit(rewinds=False, reads=reads))
+
+    def _commit(self, *, rewinds: bool, reads: Reads | UnsetType = UNSET) -> CommitCursor:
+        return CommitCursor(self._partition, self._reader, self._through, rewinds, reads, self._identity() or UNSET)
 
     async def run(self, reporter: FindingReporter) -> NoReturn:
         """Commit the cursor when it has moved, until cancelled."""
         has_warned = False
         while True:
             await self._moved.wait()
-            commit = CommitCursor(self._partition, self._reader, self._through, self._rewinds)
+            commit = self._commit(rewinds=self._rewinds)
             pause_s = COMMIT_EVERY_S
             self._moved.clear()
             self._rewinds = False

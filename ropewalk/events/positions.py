@@ -129,6 +129,16 @@ async def read_positions(partition: PartitionHandle) -> Positions:
     return Positions(await _ACCEPTED.of(partition, None))
 
 
+async def begin_position(
+    partition: PartitionHandle, positions: Positions, name: str, stored: str, feed: str, after: Mapping[str, int]
+) -> dict[str, int]:
+    """Store the marks for reading a source under a stored name. Return `after`, with the numbers of earlier code."""
+    starts = {stored + log.removeprefix(name): number for log, number in after.items()}
+    marks = {**positions.marks_to_begin(name, stored, feed), **positions.marks_to_start(starts)}
+    await store_marks(partition, positions, marks)
+    return {name + log.removeprefix(stored): number for log, number in positions.starts(stored).items()}
+
+
 async def store_marks(partition: PartitionHandle, positions: Positions, marks: Marks) -> None:
     """Raise marks to these numbers, in a partition and in the view of it."""
     raised = {key: number for key, number in marks.items() if number > positions.marks.get(key, 0)}

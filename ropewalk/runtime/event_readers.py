@@ -14,7 +14,7 @@ import msgspec
 from ropewalk.core.attention import Finding
 from ropewalk.core.event_readers import ReaderCursor, ReaderMode
 from ropewalk.core.limits import DEADLINE_DEFAULT_S, READER_ABSENT_S, READERS_MAX
-from ropewalk.core.mailbox import READERS, Delivery
+from ropewalk.core.mailbox import EVENTS, READERS, Delivery
 from ropewalk.errors import OutcomeUnknown, Rejected, RopewalkError
 from ropewalk.host.retry_loops import retry
 from ropewalk.runtime.handles import PartitionHandle, ServiceHandle
@@ -27,6 +27,9 @@ WEBHOOK: Final = "webhook:"
 
 COMMIT_EVERY_S: Final = 1.0
 """The pause between two commits of a reader. Each may cost its source a record."""
+
+_OWNERS: Final = f"{EVENTS}owner:"
+"""Name prefix of the mailbox senders whose number is 2 plus 60 bits of the identity that owns a reader's name."""
 
 _DAY_NS: Final = 86_400 * 10**9
 
@@ -112,6 +115,30 @@ async def commit_cursor(
     partition: PartitionHandle, reader: str, through: int, *, mode: ReaderMode, rewinds: bool
 ) -> None:
     """Register or move a reader. Raises Rejected if the partition has too many."""
+    await _check_room(partition, reader)
+    await _update(partition, reader, lambda cursor: cursor.moved(mode, through, rewinds=rewinds))
+
+
+async def name_of_deployment(partition: PartitionHandle, reader: str, identity: str) -> str:
+    """Return the name of a reader's cursor for data with an identity of 16 hexadecimal digits.
+
+    The first identity keeps the reader's name. Raises Rejected if the partition has too many readers.
+    """
+    name, at, caller = reader.partition("@")
+    distinct = f"{name}~{identity[:8]}{at}{caller}"
+    if (await cursor_of(partition, distinct)).generation:
+        return distinct
+    own, sender = 2 + int(identity[:15], 16), _OWNERS + reader
+    if (owner := await partition.last_accepted(sender)) < 2:
+        await _check_room(partition, reader)
+    # A delivery of 1 returns the leader's number, without replacing an owner.
+    for number in (1, own):
+        if owner < 2:
+            owner = await partition.deliver(Delivery(sender, partition.log_name, 1, (), through=number))
+    return reader if owner == own else distinct
+
+
+async def _check_room(partition: PartitionHandle, reader: str) -> None:
     if not reader.startswith(WEBHOOK) and not (await cursor_of(partition, reader)).mode:
         names = [each.reader for each in await list_readers(partition) if not each.reader.startswith(WEBHOOK)]
         caller = reader.partition("@")[2]
@@ -125,7 +152,6 @@ async def commit_cursor(
                 f"{partition.log_name} has {READERS_MAX} subscribers, which is the limit. "
                 "Remove one with `ropewalk readers forget`."
             )
-    await _update(partition, reader, lambda cursor: cursor.moved(mode, through, rewinds=rewinds))
 
 
 async def commit_unless_forgotten(partition: PartitionHandle, reader: str, through: int, *, mode: ReaderMode) -> None:

@@ -29,6 +29,7 @@ from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority
 from ropewalk.net.rpc import RpcTransport
 from ropewalk.observability.attention import AttentionList
 from ropewalk.runtime.arguments import RequestId
+from ropewalk.storage.identity import DataIdentity
 from ropewalk.storage.read_levels import ANY_STALENESS, STRONG, ReadLevel
 
 T = TypeVar("T")
@@ -280,6 +281,16 @@ class Peers(Protocol):
     @property
     def attention(self) -> AttentionList:
         """This process's list of what needs an operator."""
+        ...
+
+    @property
+    def identities(self) -> Mapping[str, DataIdentity]:
+        """The stored identity of each service's data, by name."""
+        ...
+
+    @property
+    def is_throwaway(self) -> bool:
+        """True if the data ends with this process."""
         ...
 
     def reading_events(self, reader: EventReader) -> AbstractContextManager[None]:

@@ -4,7 +4,9 @@ import pytest
 
 from ropewalk import App, open_engine, open_node
 from ropewalk.app import AppUsageError
+from ropewalk.events import following
 from tests.access.secured import problem, secured
+from tests.events.test_subscriptions import counting, sales, wait_for
 from tests.events.webhooks.receiver import answer, receiving
 from tests.waiting import until
 
@@ -68,6 +70,18 @@ async def test_two_secured_sources_each_get_their_own_key_and_a_function_may_fai
 
             await until(retains_for_billing, every_s=0.05)
     assert not [secret for secret in ("s3cret", shop_key, kiosk_key) if secret in caplog.text]
+
+
+async def test_a_service_presents_only_the_key_that_it_is_given(tmp_path, monkeypatch, caplog):
+    async with secured(sales(1), tmp_path) as source, open_node(counting(), open_engine("memory:")) as own:
+        key, ca = key_in(await source.key("totals", "subscriber")), source.folder / "ca.pem"
+        monkeypatch.setenv("ROPEWALK_API_KEY", key)
+        sale = {"product": "tea", "amount": 3}
+        (await source.http.post("/commands/Sell", json=sale, headers=source.admin)).raise_for_status()
+        async with following(own, "sales", at=source.url, ca=ca):
+            await until(lambda: "following(api_key=" in caplog.text)
+        async with following(own, "sales", at=source.url, ca=ca, api_key=key):
+            await wait_for(own, 3)
 
 
 async def test_the_role_opens_the_feed_and_no_query_or_command(tmp_path):

@@ -1,10 +1,14 @@
-"""A subscriber warns of a wrong feed name, URL or kind, and goes on."""
+"""A subscriber notices a wrong feed name, URL or kind."""
 
 from contextlib import asynccontextmanager
 
 import pytest
 
 from ropewalk import App
+from ropewalk.core.mailbox import Delivery
+from ropewalk.errors import Rejected
+from ropewalk.http.server import serving
+from ropewalk.storage.memory import MemoryEngine
 from ropewalk.systems.logistics.service import logistics
 from ropewalk.systems.payments.service import payments
 from tests.access.secured import secured
@@ -61,18 +65,55 @@ async def test_a_misspelt_kind_waits_at_its_position_and_a_dropped_one_stops_not
         def publish() -> None:
             event.publish(declared)
 
-        @shipping.subscribe(shop, *handled)
-        def ship(subject: str) -> None:
-            shipped.append(subject)
+        async with shop.open(f"sqlite:{tmp_path}/shop") as source, serving(source, port=0) as url:
 
-        async with shipping.open(f"sqlite:{tmp_path}", together=[shop]) as node:
-            await publish.call()
-            await until(lambda: until_done(shipped, str(node.cluster.attention.report())))
+            @shipping.subscribe("shop", *handled, at=url)
+            def ship(subject: str) -> None:
+                shipped.append(subject)
+
+            async with shipping.open(f"sqlite:{tmp_path}/shipping") as node:
+                await publish.call()
+                await until(lambda: until_done(shipped, str(node.cluster.attention.report())))
         return shipped
 
     assert await run("paid", ["payed"], lambda _, health: "'payed', but shop publishes no such" in health) == []
     assert await run("paid", ["paid"], lambda shipped, _: len(shipped) == 2) == ["paid", "paid"]
     assert await run("sold", ["paid", "sold"], lambda shipped, health: shipped and "no longer" in health) == ["sold"]
+
+
+async def test_a_stored_mark_of_a_former_kind_lets_its_handler_stay():
+    shop, shipping, shipped = App("shop"), App("shipping"), []
+    sold = shop.event("sold")
+
+    @shop.command
+    def sell() -> None:
+        sold.publish("ada")
+
+    async with shop.open("memory:") as source, serving(source, port=0) as url:
+
+        @shipping.subscribe("shop", "paid", "sold", at=url)
+        def ship(subject: str) -> None:
+            shipped.append(subject)
+
+        async with App("shipping").open(engine := MemoryEngine()) as node:
+            await node.partitions[0].deliver(
+                Delivery('events:mark:["kind","shop","paid"]', "shipping/0", 1, (), through=1)
+            )
+        async with shipping.open(engine):
+            await sell.call()
+            assert await until(lambda: shipped) == ["ada"]
+
+
+async def test_a_kind_that_a_source_on_the_same_nodes_does_not_declare_refuses_the_start():
+    shop, shipping = App("shop"), App("shipping")
+    shop.event("paid")
+
+    @shipping.subscribe(shop, "payed")
+    def ship(subject: str) -> None: ...
+
+    with pytest.raises(Rejected, match="subscribes to 'payed', but shop declares no such events"):
+        async with shipping.open("memory:", together=[shop]):
+            pass
 
 
 async def test_the_url_of_another_feed_is_logged(caplog):

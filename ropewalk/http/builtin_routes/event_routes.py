@@ -35,7 +35,7 @@ from ropewalk.http.router import Router
 from ropewalk.observability.traces import told_headers
 from ropewalk.runtime.derived_feeds import DERIVED_FEED
 from ropewalk.runtime.event_feeds import is_interleaved, predecessors_of, read_ends, read_feeds
-from ropewalk.runtime.event_readers import commit_cursor
+from ropewalk.runtime.event_readers import commit_cursor, name_of_deployment
 from ropewalk.runtime.extensions import ExtensionKey, extend
 from ropewalk.runtime.handles import FeedPage, PartitionHandle, ServiceHandle
 from ropewalk.runtime.operations import Operation
@@ -84,7 +84,7 @@ class CommitCursor(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Have a partition retain its events after `through` for a reader. Only with `rewinds` does a cursor go back.
 
     `reads` registers the kinds and fields that the reader uses, for the `schema check` of an app. Send it for
-    partition 0.
+    partition 0. Deployments of one reader with different values of `identity` get a cursor each.
     """
 
     partition: int
@@ -92,6 +92,9 @@ class CommitCursor(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     through: Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
     rewinds: bool = True
     reads: Reads | msgspec.UnsetType = msgspec.UNSET
+    identity: Annotated[str, msgspec.Meta(pattern="^[0-9a-f]{16}$", max_length=16)] | msgspec.UnsetType = (
+        msgspec.UNSET
+    )
 
 
 class CursorCommitted(msgspec.Struct, frozen=True):
@@ -117,7 +120,8 @@ class Feeds(msgspec.Struct, frozen=True):
     """The range of retained events of every partition.
 
     With `describe`, it also has the feed's `name`, and the `kinds` of its events if they are declared. An app that
-    declares them gives the JSON `schemas` of their data. With `stores_reads`, a cursor may have `reads`.
+    declares them gives the JSON `schemas` of their data. With `stores_reads`, a cursor may have `reads`. The
+    `identity` of the data changes if the service is recreated. With one, a cursor may have an `identity` too.
     """
 
     partitions: Sequence[FeedState]
@@ -125,6 +129,7 @@ class Feeds(msgspec.Struct, frozen=True):
     kinds: Sequence[str] | msgspec.UnsetType = msgspec.UNSET
     schemas: Mapping[str, JsonSchema] | msgspec.UnsetType = msgspec.UNSET
     stores_reads: bool | msgspec.UnsetType = msgspec.UNSET
+    identity: str | msgspec.UnsetType = msgspec.UNSET
 
 
 class EventView(msgspec.Struct, frozen=True):
@@ -202,10 +207,21 @@ async def _feeds(node: ServiceHandle, asked: GetFeeds, _: CallOptions) -> Feeds:
         return Feeds(states)
     if not isinstance(own := getattr(service, "service", None), Service):
         return Feeds(states, node.name)
-    stores_reads = STORE_READS.of(own) is not None
+    identity = service.cluster.identities.get(service.name)
     return Feeds(
-        states, node.name, _kinds_of(own), EVENT_SCHEMAS.of(own) or msgspec.UNSET, stores_reads or msgspec.UNSET
+        states,
+        node.name,
+        _kinds_of(own),
+        EVENT_SCHEMAS.of(own) or msgspec.UNSET,
+        STORE_READS.of(own) is not None or msgspec.UNSET,
+        msgspec.UNSET if identity is None else identity.id,
     )
+
+
+def declared_kinds(service: Service) -> Sequence[str] | msgspec.UnsetType:
+    """Return the declared kinds of the feed that a service's subscribers get."""
+    name = _PUBLISHER.of(service) or service.name
+    return next((_kinds_of(each) for each in service.together() if each.name == name), msgspec.UNSET)
 
 
 def _kinds_of(service: Service) -> Sequence[str] | msgspec.UnsetType:
@@ -251,6 +267,8 @@ async def _commit(service: ServiceHandle, asked: CommitCursor, options: CallOpti
     # A caller can't move another's cursor, and one that may only read can't hold up writers.
     reader = asked.reader if caller is None else f"{asked.reader}@{caller.name}"
     mode = ReaderMode.SLOWS if caller is None or caller.may("write") else ReaderMode.RETAINS
+    if asked.identity:
+        reader = await name_of_deployment(partition, reader, asked.identity)
     await commit_cursor(partition, reader, asked.through, mode=mode, rewinds=asked.rewinds)
     own = getattr(service, "service", None)
     if asked.reads is not msgspec.UNSET and isinstance(own, Service) and (store_reads := STORE_READS.of(own)):

@@ -9,6 +9,7 @@ Checked by: tests/systems/logistics/test_stages.py
 """
 
 import asyncio
+import os
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
@@ -114,10 +115,14 @@ class _Running(msgspec.Struct, frozen=True):
         async with AsyncExitStack() as stack:
             earlier: list[Subscription] = []
             for name in self.stage.hears:
+                local = node.companions.get(name)
                 hearing = following(
                     own,
                     name,
-                    at=node.companions.get(name) or f"{self.elsewhere[name].rstrip('/')}/{name}",
+                    at=local or f"{self.elsewhere[name].rstrip('/')}/{name}",
+                    # The other stages belong to the same system.
+                    api_key=None if local else os.environ.get("ROPEWALK_API_KEY") or None,
+                    client_cert=None if local else os.environ.get("ROPEWALK_CLIENT_CERT") or None,
                     causes=[*earlier] if waits else (),
                     first=partial(_catch_up, () if waits else [*earlier]),
                     accept_missed=self.accept_missed,

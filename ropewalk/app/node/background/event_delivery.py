@@ -15,7 +15,6 @@ from typing import Final, cast
 
 from ropewalk.app.callables.calls.event_handlers import message_for
 from ropewalk.app.callables.calls.rerouting import active_partitions
-from ropewalk.app.callables.calls.source_credentials import for_delivery
 from ropewalk.app.callables.registry import Registry
 from ropewalk.app.database.store.schema import QUEUE, QUEUE_END
 from ropewalk.app.database.transactions import queue
@@ -28,6 +27,7 @@ from ropewalk.app.state_machine.machine import AppMachine
 from ropewalk.core.partitioning import log_name
 from ropewalk.errors import NotAccepted
 from ropewalk.events.messages import Ends, ReceivedEvent
+from ropewalk.events.source_credentials import for_delivery
 from ropewalk.events.subscriptions import Subscription
 from ropewalk.host.tasks import open_tasks
 from ropewalk.http.builtin_routes.event_routes import EventView, Feeds

@@ -21,9 +21,9 @@ from ropewalk.app.node.background.field_check import FieldCheck
 from ropewalk.core.attention import Finding
 from ropewalk.core.event_fields import Reads
 from ropewalk.errors import Rejected, RopewalkError
-from ropewalk.events.anchors import has_anchor
+from ropewalk.events.anchors import check_replay
 from ropewalk.events.commits import CursorCommitter
-from ropewalk.events.positions import Positions, read_positions, store_marks
+from ropewalk.events.positions import Positions, begin_position, read_positions, store_marks
 from ropewalk.http.builtin_routes.event_routes import EventView, Feeds
 from ropewalk.http.clients.client import ServiceClient
 from ropewalk.runtime.handles import PartitionHandle
@@ -125,21 +125,10 @@ class SourceCheck:
         for other in [name for name, each in in_use.items() if each == stored and name != source.name]:
             raise Rejected(f"{source.name} and {other} have one position, because of a rename. Use another name.")
         if source.at and not source.after and not positions.events_read(stored):
-            await self._check_replay(client, feeds, positions.abandoned({*in_use.values()}))
-        after = {stored + log.removeprefix(source.name): number for log, number in source.after.items()}
-        marks = {**positions.marks_to_begin(source.name, stored, feed), **positions.marks_to_start(after)}
-        await store_marks(self._inbox, positions, marks)
-        self.after = {source.name + log.removeprefix(stored): each for log, each in positions.starts(stored).items()}
+            await check_replay(client, feeds, positions.abandoned({*in_use.values()}), self._code.name, source.name)
+        self.after = await begin_position(self._inbox, positions, source.name, stored, feed, source.after)
         self._positions, self.stored_name, self._is_unused = positions, stored, positions.is_unused(stored)
         self._fields.stamps.clear()
-
-    async def _check_replay(self, client: ServiceClient, feeds: Feeds, abandoned: dict[str, dict[int, int]]) -> None:
-        """Raise Rejected if a former name has read this feed."""
-        for former, anchors in abandoned.items():
-            for feed in feeds.partitions:
-                if await has_anchor(client, feed.partition, anchors.get(feed.partition, 0)):
-                    problem = f"{self._code.name} has already read the feed of {self._source.name!r} as {former!r}."
-                    raise Rejected(f"{problem} {replay_advice(self._source.name, former)}")
 
     async def _check_kinds(self, feeds: Feeds) -> None:
         """Raise Rejected for a kind that the source has never declared. A former one may still be in the backlog."""
@@ -190,11 +179,3 @@ class SourceCheck:
 def stored_names(code: Registry, positions: Positions) -> dict[str, str]:
     """Return the stored name of each of an app's sources."""
     return {name: positions.stored_name(name, each.renamed_from) for name, each in code.sources.items()}
-
-
-def replay_advice(name: str, former: str) -> str:
-    """Say how to keep a former name's position, or to declare a replay."""
-    return (
-        f"To keep the position, subscribe with renamed_from={former!r}. "
-        f"To read the events again, pass after={{'{name}/0': 0}}."
-    )

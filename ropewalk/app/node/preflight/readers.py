@@ -14,11 +14,12 @@ from ropewalk.app.database.evolution.chain import name_after
 from ropewalk.app.database.evolution.stamps import Stamp, decoded
 from ropewalk.app.database.transactions.registered_readers import registrations_in
 from ropewalk.app.node.background.field_check import FieldCheck
-from ropewalk.app.node.background.source_check import replay_advice, stored_names
+from ropewalk.app.node.background.source_check import stored_names
 from ropewalk.app.node.preflight.check import StoredApp
 from ropewalk.app.node.serving.event_schemas import event_schemas
 from ropewalk.core.event_fields import ReadField, Reads, SchemaFields
 from ropewalk.core.partition import Partition
+from ropewalk.events.anchors import replay_advice
 from ropewalk.events.positions import Positions
 from ropewalk.runtime.event_readers import WEBHOOK
 

@@ -1,4 +1,4 @@
-"""The credential that an app presents to one source of events.
+"""The credential that a subscriber presents to one source of events.
 
 Promise:    no source gets the environment's API key, and one with its own key doesn't get that certificate either.
 Checked by: tests/access/test_subscribers.py
@@ -10,24 +10,27 @@ from functools import partial
 from inspect import iscoroutinefunction
 from pathlib import Path
 
-from ropewalk.app.callables.calls.event_handlers import EventSource
-from ropewalk.app.errors import AppUsageError
 from ropewalk.errors import NotAccepted
-from ropewalk.http.clients.httpx_clients import ApiKey, ClientCredentials
+from ropewalk.http.clients.httpx_clients import WITHOUT_KEY, ApiKey, ClientCredentials
 
 
 def source_credentials(
-    source: EventSource, api_key: ApiKey | None, ca: str | Path | None, client_cert: str | Path | None
+    api_key: ApiKey | None,
+    ca: str | Path | None,
+    client_cert: str | Path | None,
+    *,
+    has_url: bool,
+    refusal: type[Exception],
 ) -> ClientCredentials | None:
-    """Return the credentials that options of `subscribe` give, or None without any. Raises AppUsageError."""
+    """Return the credentials that a subscription's options give, or None without any. Raises `refusal`."""
     if api_key is None and ca is None and client_cert is None:
         return None
-    if not source.at:
-        raise AppUsageError("`api_key`, `ca` and `client_cert` are for a source that has a URL in `at`.")
+    if not has_url:
+        raise refusal("`api_key`, `ca` and `client_cert` are for a source that has a URL in `at`.")
     if not (api_key is None or isinstance(api_key, str) or callable(api_key)) or iscoroutinefunction(api_key):
-        raise AppUsageError("`api_key` is a text, or a plain function that returns one.")
+        raise refusal("`api_key` is a text, or a plain function that returns one.")
     if not all(isinstance(each, str | Path | None) for each in (ca, client_cert)):
-        raise AppUsageError("`ca` and `client_cert` are paths of files.")
+        raise refusal("`ca` and `client_cert` are paths of files.")
     if api_key is None and client_cert is None:
         return ClientCredentials("", ca)
     return ClientCredentials(api_key or "", ca, client_cert or "")
@@ -36,7 +39,7 @@ def source_credentials(
 def for_delivery(credentials: ClientCredentials | None) -> ClientCredentials:
     """Return a source's credentials. Their function fails only the request, so that the subscription retries."""
     if credentials is None:
-        return ClientCredentials("")
+        return WITHOUT_KEY
     if not callable(credentials.api_key):
         return credentials
     return replace(credentials, api_key=partial(_current_key, credentials.api_key))
