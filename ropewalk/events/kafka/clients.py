@@ -36,6 +36,7 @@ _TIMING: Final = re.compile(r" \(after \d+ms in state [^()]*(\(s\)[^()]*)?\)")
 _NEEDS_OPERATOR: Final = frozenset(
     {
         KafkaError._AUTHENTICATION,
+        KafkaError._AUTO_OFFSET_RESET,
         KafkaError._BAD_COMPRESSION,
         KafkaError._BAD_MSG,
         KafkaError._INVALID_ARG,
@@ -48,6 +49,7 @@ _NEEDS_OPERATOR: Final = frozenset(
 """The errors that no retry mends."""
 
 _ADVICE: Final = {
+    KafkaError._AUTO_OFFSET_RESET: " If the topic was recreated or truncated, give `after` the last offset to skip.",
     KafkaError._BAD_COMPRESSION: " If the batch expands to over 100 MB, raise the setting receive.message.max.bytes.",
     KafkaError._BAD_MSG: " Make an intact replica the leader, or skip the batch with `after`.",
 }

@@ -74,9 +74,15 @@ class TopicConsumer:
     def __init__(self, thread: ClientThread) -> None:
         self._thread, self._name = thread, thread.topic.name
 
-    async def assign(self, offsets: Mapping[int, int]) -> None:
-        """Begin to fetch partitions at these offsets."""
-        assigned = [TopicPartition(self._name, partition, offset) for partition, offset in offsets.items()]
+    async def assign(self, starts: Mapping[int, tuple[int, int]]) -> None:
+        """Begin to fetch partitions, each at an offset with its leader epoch or -1.
+
+        If that epoch now ends before the offset, the partition was truncated, and gives an error (KIP-320).
+        """
+        assigned = [
+            TopicPartition(self._name, partition, offset, leader_epoch=epoch)
+            for partition, (offset, epoch) in starts.items()
+        ]
         await self._thread.call(lambda: self._consumer.incremental_assign(assigned))
 
     async def unassign(self, partitions: Collection[int]) -> None:
@@ -113,7 +119,16 @@ class TopicConsumer:
         if error is None:
             headers = _headers_of(message)
             time_ms, key, value = message.timestamp()[1], message.key(), message.value()
-            return KafkaMessage(partition, offset, time_ms, key, value, headers or _NO_HEADERS, headers is None)
+            return KafkaMessage(
+                partition,
+                offset,
+                time_ms,
+                key,
+                value,
+                headers or _NO_HEADERS,
+                headers is None,
+                message.leader_epoch(),
+            )
         if error.fatal():
             raise KafkaException(error)
         if message.topic() is None:

@@ -1,9 +1,10 @@
-"""A subscriber's position in one Kafka partition, as three numbers in the mailbox of its partition 0.
+"""A subscriber's position in one Kafka partition, as four numbers in the mailbox of its partition 0.
 
     sender                           number
     events:kafka:orders/3@           the next offset + 1, so that 0 means "never read"
     events:anchor:kafka:orders/3@    the last message's offset + 1, then bits of a checksum of its timestamp
     events:id:kafka:orders/3@        bits of the topic's id
+    events:epoch:kafka:orders/3@     the last message's offset + 1, then as many bits for its leader epoch
 
 `@` is followed by the number in `after` that has begun the position. A mailbox accepts only a delivery that continues
 its number, and stores that in the record that takes the messages. So each message is taken once.
@@ -22,6 +23,7 @@ from ropewalk.core.trace_context import runs_of
 from ropewalk.events.kafka.topic import KafkaMessage
 
 _IDS: Final = f"{EVENTS}id:"
+_EPOCHS: Final = f"{EVENTS}epoch:"
 
 
 class Position:
@@ -29,10 +31,10 @@ class Position:
 
     def __init__(self, log: str, receiver: str, *, after: int | None) -> None:
         name = f"{log}@{'' if after is None else after}"
-        self.senders = f"{EVENTS}{name}", f"{ANCHORS}{name}", f"{_IDS}{name}"
+        self.senders = f"{EVENTS}{name}", f"{ANCHORS}{name}", f"{_IDS}{name}", f"{_EPOCHS}{name}"
         self._receiver = receiver
-        self._stored = 0, 0, 0
-        self._anchor = 0
+        self._stored = 0, 0, 0, 0
+        self._anchor = self._epoch = 0
         self._last: KafkaMessage | None = None
         """The newest message since the last delivery."""
         self._letters: list[tuple[int, Envelope, bytes]] = []
@@ -41,18 +43,28 @@ class Position:
         """The next offset to read, or -1 if the partition was never read."""
         self.topic_id = 0
 
-    def load(self, number: int, anchor: int, topic_id: int) -> None:
+    def load(self, number: int, anchor: int, topic_id: int, epoch: int) -> None:
         """Take over the stored numbers of the `senders`."""
-        self._stored = number, anchor, topic_id
-        self.offset, self._anchor, self.topic_id = number - 1, anchor, topic_id
+        self._stored = number, anchor, topic_id, epoch
+        self.offset, self._anchor, self.topic_id, self._epoch = number - 1, anchor, topic_id, epoch
 
     @property
     def anchor_offset(self) -> int:
         """The offset of the last message that was taken, or -1."""
         return (self._anchor >> ANCHOR_BITS) - 1
 
+    @property
+    def anchor_epoch(self) -> int:
+        """The leader epoch of that message, or -1. Release 0.9.0 stores none."""
+        number, epoch = divmod(self._epoch, 1 << ANCHOR_BITS)
+        return epoch if number and number == self._anchor >> ANCHOR_BITS else -1
+
     def contradicts(self, message: KafkaMessage) -> bool:
-        """Return True if another message has had this offset."""
+        """Return True if a message before `offset` was not there when the position passed it."""
+        if message.offset < self.anchor_offset or self._last is not None:
+            return False
+        if self.anchor_epoch >= 0 and message.leader_epoch not in (None, self.anchor_epoch):
+            return True
         return message.offset == self.anchor_offset and _anchor_of(message) != self._anchor
 
     def add(self, message: KafkaMessage, command: bytes, trace_context: bytes) -> None:
@@ -64,8 +76,10 @@ class Position:
     def take_deliveries(self) -> list[Delivery]:
         """Return the deliveries that store all changes. If they fail, `load` a new position."""
         if self._last is not None:
-            self._anchor = _anchor_of(self._last)
-        numbers = self.offset + 1, self._anchor, self.topic_id
+            self._anchor, epoch = _anchor_of(self._last), self._last.leader_epoch
+            if epoch is not None and 0 <= epoch < 1 << ANCHOR_BITS:
+                self._epoch = (self._last.offset + 1) << ANCHOR_BITS | epoch
+        numbers = self.offset + 1, self._anchor, self.topic_id, self._epoch
         deliveries = [*self._parcels()]
         for sender, number, stored in zip(self.senders[1:], numbers[1:], self._stored[1:], strict=True):
             if number > stored:

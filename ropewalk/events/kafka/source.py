@@ -57,8 +57,8 @@ class _Partition:
     log: str
     position: Position | None = None
     """None while it is closed. Only the reading loop sets it."""
-    checked: tuple[Position, int] | None = None
-    """A position that fits, and the offset to fetch from, until the reading loop opens the partition."""
+    checked: tuple[Position, tuple[int, int]] | None = None
+    """A position that fits, and the offset and epoch to fetch from, until the reading loop opens the partition."""
     is_being_checked: bool = False
     is_stopped: bool = False
     processed: int = -1
@@ -131,12 +131,12 @@ class TopicSubscription:
 
     async def _read_page(self, consumer: TopicConsumer) -> None:
         """Open the partitions that have been checked, deliver a page, and close those that have failed."""
-        offsets: dict[int, int] = {}
+        starts: dict[int, tuple[int, int]] = {}
         for number, partition in self._partitions.items():
             if partition.checked is not None:
-                (partition.position, offsets[number]), partition.checked = partition.checked, None
-        if offsets:
-            await consumer.assign(offsets)
+                (partition.position, starts[number]), partition.checked = partition.checked, None
+        if starts:
+            await consumer.assign(starts)
         page = await consumer.read(self.page_limit)
         errors: dict[int, RopewalkError] = {}
         for fetched in page:
@@ -249,8 +249,10 @@ class TopicSubscription:
                 self._note_problem(number, error)
                 continue
             # The last message is read again, to see that it is still the same.
-            has_anchor = position.anchor_offset >= oldest[number]
-            partition.checked = position, position.anchor_offset if has_anchor else position.offset
+            if position.anchor_offset >= oldest[number]:
+                partition.checked = position, (position.anchor_offset, position.anchor_epoch)
+            else:
+                partition.checked = position, (position.offset, -1)
 
     async def _fit(self, number: int, position: Position, *, oldest: int, end: int, topic_id: int) -> None:
         """Raise `_Stop` unless a position fits its partition, or may be moved to the oldest offset."""

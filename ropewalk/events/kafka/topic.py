@@ -69,7 +69,8 @@ _HIDDEN: Final = "***"
 class KafkaMessage(msgspec.Struct, frozen=True, gc=False):
     """A message that was read. `time_ms` is its timestamp, or -1. A tombstone has no `value`.
 
-    If it `has_invalid_headers`, a name is not UTF-8, and `headers` is empty.
+    If it `has_invalid_headers`, a name is not UTF-8, and `headers` is empty. `leader_epoch` numbers the leader that
+    has stored it, if the broker tells that.
     """
 
     partition: int
@@ -79,6 +80,7 @@ class KafkaMessage(msgspec.Struct, frozen=True, gc=False):
     value: bytes | None
     headers: Mapping[str, bytes]
     has_invalid_headers: bool = False
+    leader_epoch: int | None = None
 
 
 @dataclass(frozen=True)

@@ -198,6 +198,26 @@ def test_a_recreated_topic_is_noticed_without_ids(mock, engine, count, sign):
     assert sign in run_into_problem(topic, engine, {"ada": [0, 1]})
 
 
+@pytest.mark.parametrize(
+    ("kept", "sign"), [(1, "truncation detected"), (2, "another message has the offset 2"), (3, "")]
+)
+def test_a_new_leader_is_followed_unless_it_has_replaced_messages_that_were_read(mock, engine, kept, sign):
+    mock.show_ids(False)
+    topic = mock.topic()
+    mock.produce(topic, numbered("ada", range(3)), timestamp=1_000)
+    run_until(topic, engine, {"ada": [0, 1, 2]})
+    # The mock can't truncate. Here the topic gets its first messages again, and then others with the same timestamp.
+    mock.delete(topic.name)
+    mock.create(topic.name, 1)
+    mock.produce(topic, numbered("ada", range(kept)), timestamp=1_000)
+    mock.set_leader(topic, 0, 1)
+    mock.produce(topic, numbered("ben", range(3)), timestamp=1_000)
+    if sign:
+        assert sign in run_into_problem(topic, engine, {"ada": [0, 1, 2]})
+    options = {"after": {f"{topic.name}/0": kept - 1}} if sign else {}
+    run_until(topic, engine, {"ada": [0, 1, 2], "ben": [0, 1, 2]}, **options)
+
+
 def test_a_topic_that_is_recreated_while_it_is_read_stops(kafka):
     topic = kafka.topic()
     kafka.produce(topic, numbered("ada", range(5)))

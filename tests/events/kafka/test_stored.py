@@ -1,11 +1,16 @@
 """What a subscriber of a topic has stored keeps its meaning."""
 
+import pytest
+from msgspec.structs import replace
+
+from ropewalk import App
 from ropewalk.app.database.transactions.inbox import ENTRIES, claim_key
 from ropewalk.app.database.transactions.seeds import without_time
 from ropewalk.app.database.transactions.transaction import current
 from ropewalk.core.mailbox import Delivery, Envelope
+from ropewalk.events.kafka.position_store import PositionStore
 from ropewalk.events.kafka.positions import Position
-from ropewalk.events.kafka.topic import KafkaMessage
+from ropewalk.events.kafka.topic import KafkaMessage, KafkaTopic
 from ropewalk.events.positions import Positions
 from tests.events.kafka.test_handlers import TOPIC, subscriber
 
@@ -19,14 +24,38 @@ STORED_NUMBERS = {
     "events:kafka:payments/3@": 43,
     "events:anchor:kafka:payments/3@": 44_853_582,
     "events:id:kafka:payments/3@": 7,
+    "events:epoch:kafka:payments/3@": 44_040_197,
 }
 
 
 def test_a_stored_position_continues_after_its_message():
     position = Position("kafka:payments/3", "billing/0", after=None)
     position.load(*[STORED_NUMBERS[each] for each in position.senders])
-    assert (position.offset, position.anchor_offset, position.topic_id) == (42, 41, 7)
-    assert not position.contradicts(MESSAGE)
+    assert (position.offset, position.anchor_offset, position.topic_id, position.anchor_epoch) == (42, 41, 7, 5)
+    assert [position.contradicts(replace(MESSAGE, leader_epoch=each)) for each in (None, 5, 6)] == [
+        False,
+        False,
+        True,
+    ]
+
+
+def test_an_epoch_is_ignored_once_release_0_9_0_has_read_further():
+    position = Position("kafka:payments/3", "billing/0", after=None)
+    position.load(43, STORED_NUMBERS["events:anchor:kafka:payments/3@"], 7, 41 << 20 | 5)
+    assert position.anchor_epoch == -1
+    assert not position.contradicts(replace(MESSAGE, leader_epoch=6))
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize(("was_missing", "offsets"), [(False, [9, 9, 0]), (True, [4, 4, 0])])
+async def test_the_stored_first_sight_of_a_topic_decides_where_its_partitions_begin(was_missing, offsets):
+    numbers = {"events:partitions:kafka:payments": 2, "events:missing:kafka:payments@709473118": int(was_missing)}
+    async with App("billing").open("memory:") as node:
+        for sender, number in numbers.items():
+            await node.partitions[0].deliver(Delivery(sender, "billing/0", 1, (), through=number))
+        store = PositionStore(node.partitions[0], KafkaTopic("payments", "127.0.0.1:1", start="latest"), {})
+        await store.begin(3)
+    assert [store.first_offset(each, 4, 9) for each in range(3)] == offsets
 
 
 def test_a_stored_message_runs_and_its_repeat_is_dropped():
