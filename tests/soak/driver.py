@@ -26,7 +26,7 @@ TOGETHER = 4
 """Operations that a caller sends in one turn of an event loop, so that `app.connect` batches them."""
 COUNTED_EVERY = 30
 PATIENCE_S = 240
-STAGES = "notified", "reviewed", "filed", "confirmed", "closed", "tallied"
+STAGES = "notified", "reviewed", "filed", "confirmed", "closed", "mirrored", "tallied"
 PAGES = "/../console/", "/../console/traces", "/../metrics", "/jobs", "/workflows"
 
 
@@ -116,11 +116,13 @@ def soak(
                     pager.try_page()
                 if operation is outage_at:
                     archive.fail()
+                    deployment.kafka.lose_broker()
                 if operation is kill_at:
                     crash(victim)
             wait(splits.has_ended)
             deployment.restore_regions()
             archive.recover()
+            deployment.kafka.restore_broker()
             repairs.finish()
             done.extend(batch)
             users_objects.force_copy()
@@ -181,8 +183,8 @@ def check_trails(wait, posted):
         expected = [each.id for each in posted if each.account == account]
         for stage in STAGES:
             assert sorted(trails[account, stage]) == expected, (account, stage, trails[account, stage], expected)
-        orders = [trails[account, stage] for stage in ("reviewed", "confirmed", "closed")]
-        assert orders[0] == orders[1] == orders[2], (account, orders)
+        orders = [trails[account, stage] for stage in ("reviewed", "confirmed", "closed", "mirrored")]
+        assert all(each == orders[0] for each in orders), (account, orders)
 
 
 def is_unlocked(partitions, sampled):

@@ -5,7 +5,7 @@ import os
 import signal
 import ssl
 from collections import Counter
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from itertools import islice
 from pathlib import Path
 from threading import Event, Thread
@@ -20,14 +20,16 @@ from tests.access.secured import access_folder, bearer
 from tests.cli.running import ROOT
 from tests.preloaded import Forked, fork_server
 from tests.soak.archives import Archive
+from tests.soak.brokers import Brokers
 
 
 class Node:
-    def __init__(self, folder, name, engine, port, options):
+    def __init__(self, folder, name, engine, port, options, kafka):
         self.url, self.log = f"https://127.0.0.1:{port}/untidy", folder / f"{name}.log"
         self.audit_url = f"https://127.0.0.1:{port}/audit"
         self.words = ["--engine", engine, "--port", str(port), "--access", str(folder / "access/node")]
         self.words += options
+        self.kafka = kafka
         self.exit_codes, self.is_lost, self.rolls_back = [], False, True
         self.start()
 
@@ -36,6 +38,7 @@ class Node:
         # The first restart deploys a migration. Each later one is a deploy or a rollback.
         self.release = len(self.exit_codes[1:]) % 2 if self.rolls_back else 1
         environment = {**os.environ, "UNTIDY_RELEASE": str(self.release) if self.exit_codes else "first"}
+        environment["UNTIDY_KAFKA"] = self.kafka.servers
         with self.log.open("ab") as log:
             files, server = [0, log.fileno(), log.fileno()], fork_server(self.log.stem)
             self.process = Forked(["serve", *apps, *self.words], ROOT, files, environment=environment, server=server)
@@ -80,6 +83,7 @@ def kill(worker):
 class Deployment:
     def __init__(self, folder, count, stack, s3, regions, options):
         self.archive = Archive(folder, stack, is_s3=s3)
+        self.kafka = stack.enter_context(closing(Brokers()))
         access = access_folder(folder / "access")
         self.key, self.ca = (access / "admin.key").read_text().strip(), access / "ca.pem"
         self.http = stack.enter_context(
@@ -97,7 +101,7 @@ class Deployment:
         self.nodes = []
         for number, (engine, port) in enumerate(zip(engines, claim_ports(count), strict=True)):
             words = ["--archive", self.archive.where, *options, *(["--region", names[number]] if names else [])]
-            self.nodes.append(Node(folder, f"n{number}", engine, port, words))
+            self.nodes.append(Node(folder, f"n{number}", engine, port, words, self.kafka))
             stack.callback(self.nodes[-1].end)
         self.ended, supervisor = Event(), Thread(target=self._supervise)
         supervisor.start()

@@ -19,6 +19,7 @@ from ropewalk.app import Encoded, Migration, Page
 from ropewalk.app.database.transactions import queue
 from ropewalk.app.database.transactions.transaction import current
 from ropewalk.app.state_machine.spanning_locks.lock_table import stored_locks
+from ropewalk.events.kafka import KafkaTopic, with_kafka
 
 IS_MIGRATED = os.environ.get("UNTIDY_RELEASE") != "first"
 IS_RELEASE_1 = os.environ.get("UNTIDY_RELEASE") == "1"
@@ -33,6 +34,12 @@ migrations = [
     Migration(2, "tally", renamed={"owner": "account"}),
 ]
 app, audit = App("untidy", migrations=migrations if IS_MIGRATED else []), App("audit")
+
+# Only the nodes have the variable, and only they connect.
+TOPIC = KafkaTopic("confirmations", os.environ.get("UNTIDY_KAFKA", "127.0.0.1:1"))
+with_kafka(app, TOPIC, kinds={"confirmed"})
+posted, confirmed = app.event("posted", int), app.event("confirmed", int)
+reviewed = audit.event("reviewed", int)
 
 LARGE = 60_000
 SLOW_S = 1.5
@@ -215,7 +222,7 @@ def post(operation: Operation) -> str:
     (statements.get(account.id) or statements.add(Statement(account.id, []))).amounts.append(operation.cents)
     if operation.id % SAMPLED_EVERY == 0:
         (samples.get(account.id) or samples.add(Sample(account.id))).cents += operation.cents
-    app.publish("posted", str(account.id), operation.id)
+    posted.publish(str(account.id), operation.id)
     notify.enqueue(account.id, operation.id)
     run = tally.using(key=str(account.id)).enqueue(account.id)
     tally.answer(run, "posted", operation.id)
@@ -374,7 +381,7 @@ def notify(account: int, posting: int) -> None:
 def review(account: int, posting: int) -> None:
     """Put an account's postings, which come from all partitions, in the order that the later stages must keep."""
     extend_trail(audit_trails, account, "reviewed", posting)
-    audit.publish("reviewed", str(account), posting)
+    reviewed.publish(str(account), posting)
     file.enqueue(account, posting)
 
 
@@ -386,12 +393,18 @@ def file(account: int, posting: int) -> None:
 @app.subscribe(audit, "reviewed")
 def confirm(account: int, posting: int) -> None:
     extend_trail(trails, account, "confirmed", posting)
-    app.publish("confirmed", str(account), posting)
+    confirmed.publish(str(account), posting)
 
 
 @audit.subscribe(app, "confirmed")
 def close(account: int, posting: int) -> None:
     extend_trail(audit_trails, account, "closed", posting)
+
+
+@audit.subscribe(TOPIC, "confirmed")
+def mirror(account: int, posting: int) -> None:
+    """Take the same events through Kafka, which has them again after each crash of the sink."""
+    extend_trail(audit_trails, account, "mirrored", posting)
 
 
 @app.command
@@ -474,8 +487,8 @@ def books() -> Books:
 def counts() -> tuple[int, int, int, int, int]:
     """Count the postings in five ways, which differ if half of a command is visible."""
     versions = sum(1 for each in accounts for _ in accounts.history(each.id))
-    posted = by_account.find()
-    return len(postings), posted.count(), posted.sum("times"), by_receipt.find().count(), versions
+    indexed = by_account.find()
+    return len(postings), indexed.count(), indexed.sum("times"), by_receipt.find().count(), versions
 
 
 @app.query(partition_by="key")
