@@ -4,7 +4,9 @@ Each user has one conversation, which is a workflow that never ends. Each turn i
 """
 
 import asyncio
-from dataclasses import dataclass, field
+import re
+from collections.abc import AsyncIterator
+from dataclasses import dataclass
 from datetime import timedelta
 from typing import Annotated
 
@@ -34,9 +36,11 @@ class Account:
 
 
 @dataclass
-class Completion:
+class Delta:
+    """A piece of the model's answer: some text, or a call of a tool."""
+
     text: str = ""
-    tool_calls: list[str] = field(default_factory=list)
+    tool_call: str = ""
 
 
 accounts = app.table(Account, key="user")
@@ -46,19 +50,23 @@ class TooManyRequests(Exception):
     """The provider's status 429. Its argument is the header `Retry-After`."""
 
 
-async def call_provider(messages: list[str], idempotency_key: str) -> Completion:  # noqa: ARG001
+async def call_provider(messages: list[str], idempotency_key: str) -> AsyncIterator[Delta]:  # noqa: ARG001
     """Stand in for a language model. It calls a tool for each word such as `search:rope`, and repeats the results."""
     role, _, text = messages[-1].partition(": ")
     if role == "user" and (tool_calls := [word for word in text.split() if ":" in word]):
-        return Completion(tool_calls=tool_calls)
-    return Completion(text if role == "tools" else f"You said {text}")
+        for call in tool_calls:
+            yield Delta(tool_call=call)
+    else:
+        for word in re.findall(r"\s*\S+", text if role == "tools" else f"You said {text}"):
+            yield Delta(word)
 
 
 @app.job(per="user", total_rate="30000/m", total_at_once=50, needs="operate")
-async def complete(user: str, messages: list[str]) -> Completion:  # noqa: ARG001
-    """Ask the model. All users share the provider's limits, and take turns."""
+async def complete(user: str, messages: list[str]) -> AsyncIterator[Delta]:  # noqa: ARG001
+    """Stream the model's answer. All users share the provider's limits, and take turns."""
     try:
-        return await call_provider(messages, idempotency_key=this_step().key)
+        async for delta in call_provider(messages, idempotency_key=this_step().key):
+            yield delta
     except TooManyRequests as error:
         raise RetryAfter(error.args[0]) from error
 
@@ -108,11 +116,14 @@ async def chat(flow: Flow, user: str, history: list[str]) -> None:
         await flow.do(post_reply, user, "You have no credits left.")
         flow.continue_as_new(user, history)
     history = [*history, f"user: {text}"]
-    while (completion := await flow.do(complete, user, history)).tool_calls:
-        results = await use_tools(flow, user, completion.tool_calls, f"{turn}.{len(history)}")
+    deltas = await flow.do(complete, user, history)
+    while calls := [each.tool_call for each in deltas if each.tool_call]:
+        results = await use_tools(flow, user, calls, f"{turn}.{len(history)}")
         history.append(f"tools: {', '.join(results)}")
-    await flow.do(post_reply, user, completion.text)
-    flow.continue_as_new(user, [*history, f"assistant: {completion.text}"][-HISTORY_MAX:])
+        deltas = await flow.do(complete, user, history)
+    reply = "".join(each.text for each in deltas)
+    await flow.do(post_reply, user, reply)
+    flow.continue_as_new(user, [*history, f"assistant: {reply}"][-HISTORY_MAX:])
 
 
 async def use_tools(flow: Flow, user: str, calls: list[str], round_id: str) -> list[str]:
@@ -134,12 +145,13 @@ def add_credits(user: str, count: Annotated[int, Meta(gt=0)]) -> None:
 
 
 @app.command(owner={"user": "user"})
-def send(user: str, text: Annotated[str, Meta(max_length=2_000)]) -> None:
-    """Queue a message. The first one starts the conversation."""
+def send(user: str, text: Annotated[str, Meta(max_length=2_000)]) -> str:
+    """Queue a message, and return the id of the conversation's run. The first one starts it."""
     if user not in accounts:
         raise Refuse("no_account")
-    chat.using(key=user).enqueue(user, [])
+    run_id = chat.using(key=user).enqueue(user, [])
     chat.answer(user, "message", text)
+    return run_id
 
 
 @app.command(owner={"user": "user"})

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from ropewalk.app.callables.calls.functions import Command, Query
     from ropewalk.app.callables.event_kinds import EventKind
     from ropewalk.app.callables.jobs import Job, JobRun
+    from ropewalk.app.callables.streams import StreamItem
     from ropewalk.app.callables.workflows import Workflow, WorkflowRun
     from ropewalk.app.database.evolution.chain import Migration
     from ropewalk.app.database.rows.encodings import Encoded
@@ -51,6 +52,7 @@ __all__ = [
     "Refuse",
     "Rows",
     "Stored",
+    "StreamItem",
     "Table",
     "UniqueIndex",
     "Version",

@@ -28,7 +28,8 @@ def test_messages_wait_for_a_busy_provider_and_each_costs_one_credit(test, monke
         asked.append((messages[-1], idempotency_key))
         if len(asked) == 1:
             raise agent.TooManyRequests("120")
-        return await call_provider(messages, idempotency_key)
+        async for delta in call_provider(messages, idempotency_key):
+            yield delta
 
     monkeypatch.setattr(agent, "call_provider", busy_at_first)
     for text in "abc":

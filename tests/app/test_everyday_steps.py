@@ -173,7 +173,7 @@ async def two_lambdas(flow):
 
 
 async def generator(flow):
-    await flow.do(lambda: (yield))
+    await flow.do(lambda: "charge", undo=lambda: (yield))
 
 
 @pytest.mark.parametrize(
@@ -185,7 +185,7 @@ async def generator(flow):
         (same_wait, "its own name"),
         (after_giving_up, "down may have taken effect"),
         (after_an_interruption, "step_key may have taken effect"),
-        (generator, "is a generator"),
+        (generator, "Only a step can"),
     ],
 )
 def test_an_ambiguous_step_makes_the_run_stuck(body, cause):

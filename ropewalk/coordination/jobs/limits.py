@@ -35,6 +35,18 @@ JOB_DATA_BYTES_MAX: Final = 131_072
 RECEIPTS_BYTES_MAX: Final = 262_144
 """Total size of the replies to one job's or step's keyed commands that are kept for its later attempts."""
 
+STREAM_ITEM_BYTES_MAX: Final = 262_144
+"""Maximum size of one value that a job or step yields, as JSON. A write or a page of a stream ends at this size."""
+
+STREAM_ITEMS_AT_ONCE_MAX: Final = 1_000
+"""Maximum number of items in one write to a stream. A page ends at this number."""
+
+STREAM_ITEMS_MAX: Final = 250_000
+"""Maximum number of items in the stream of one run. One record deletes them all."""
+
+STREAM_BYTES_MAX: Final = 16 * 1_048_576
+"""Total size of the items in the stream of one run."""
+
 JOB_ID_CHARS_MAX: Final = 1_024
 """Maximum length of a job's id: room for the id of a workflow run and the name of its step."""
 

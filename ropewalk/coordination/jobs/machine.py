@@ -19,6 +19,7 @@ from ropewalk.coordination.jobs.messages import (
     CancelJobs,
     Command,
     Define,
+    DropStream,
     Enqueue,
     Fire,
     FireNow,
@@ -81,7 +82,7 @@ class JobMachine(StoreMachine, ReportingMachine):
     It also withholds a workflow's activation from a worker that can't read it, and last tries from standing polls.
     Version 8 follows a queue's total limits, and the pause that a failed attempt names.
     It also takes values of up to `VALUE_BYTES_MAX`.
-    Version 9 keeps a job's `receipts`, and its `successor`.
+    Version 9 keeps a job's `receipts`, and its `successor`. It also stores `streams`.
     """
 
     def __init__(self, name: str, store: OrderedStore, partition: int = 0) -> None:
@@ -145,6 +146,8 @@ class JobMachine(StoreMachine, ReportingMachine):
                 command = _COMMANDS.decode(message.command)
                 if batch.version < 8 and isinstance(command, Enqueue) and command.is_large:
                     raise msgspec.DecodeError("That version can't read so large a job.")
+                if batch.version < 9 and isinstance(command, DropStream):
+                    raise msgspec.DecodeError("That version has no streams.")
             except _UNREADABLE:
                 failures.append(Failure(Step.MESSAGE, index, "TypeError: This is not a command of the job queue."))
                 continue

@@ -21,6 +21,9 @@ READY: Final = "ready/"
 ENDED: Final = "job/"
 """The subject prefix of the event that a job has ended, or has moved to another partition. Its id follows."""
 
+ITEMS: Final = "stream/"
+"""The subject prefix of the event that a run's stream has changed. The run's id follows."""
+
 ELSEWHERE: Final = "elsewhere"
 """The reason why partition 0 has not changed a job that another partition may have."""
 
@@ -46,6 +49,7 @@ _Words = Annotated[str, msgspec.Meta(max_length=limits.ERROR_CHARS_MAX)]
 _Count = Annotated[int, msgspec.Meta(ge=0, le=2**31)]
 _Time = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
 _Period = Annotated[int, msgspec.Meta(ge=0, le=2**60)]
+_Log = Annotated[str, msgspec.Meta(pattern=r"\A(?:[A-Za-z0-9][A-Za-z0-9._-]*/(?:0|[1-9][0-9]{0,8}))?\Z")]
 _LeaseMs = Annotated[int, msgspec.Meta(ge=1, le=limits.JOB_LEASE_MAX_S * 1_000)]
 
 
@@ -191,7 +195,7 @@ class Enqueue(msgspec.Struct, frozen=True, tag="job_enqueue", omit_defaults=True
     priority: Annotated[int, msgspec.Meta(ge=-(2**31), lt=2**31)] = 0
     due_ns: _Time = 0
     settings: QueueSettings | None = None
-    reply_to: Annotated[str, msgspec.Meta(pattern=r"\A(?:[A-Za-z0-9][A-Za-z0-9._-]*/(?:0|[1-9][0-9]{0,8}))?\Z")] = ""
+    reply_to: _Log = ""
     layout: tuple[LayoutNode, ...] = ()
     replaces_cancelled: bool = False
     issued: Issued | None = None
@@ -295,6 +299,34 @@ class Extend(msgspec.Struct, frozen=True, tag="job_extend"):
 
     ids: _Ids
     lease_ms: _LeaseMs
+
+
+class AppendItems(msgspec.Struct, frozen=True, tag="stream_append", omit_defaults=True, gc=False):
+    """Since version 9: add `items`, as JSON, to the stream of the run `id` in a `queue`: see `streams`.
+
+    The writer holds this `attempt` of the `job`, and has written `offset` items. `serial` rises with each try under
+    that lease. A job that is a `step` may be in another partition, so it has its `job_number`. A higher `run_number`
+    withdraws all items. The log `reply_to` is sent a `StreamBegun`.
+    """
+
+    queue: _Name
+    id: _Id
+    job: _Id
+    attempt: _Count
+    step: _Words = ""
+    run_number: _Time = 0
+    job_number: _Time = 0
+    serial: _Time = 0
+    offset: _Count = 0
+    items: Annotated[list[_Data], msgspec.Meta(max_length=limits.STREAM_ITEMS_AT_ONCE_MAX)] = []
+    reply_to: _Log = ""
+
+
+class DropStream(msgspec.Struct, frozen=True, tag="stream_drop", gc=False):
+    """Since version 9: delete the stream of a workflow's run. That of a job is deleted with it."""
+
+    queue: _Name
+    id: _Id
 
 
 A_COMMAND: Final = "a command"
@@ -464,6 +496,13 @@ class JobEnded(msgspec.Struct, frozen=True, tag="job_ended", gc=False):
     receipts: bytes | msgspec.UnsetType = msgspec.UNSET
 
 
+class StreamBegun(msgspec.Struct, frozen=True, tag="stream_begun", gc=False):
+    """The message that a workflow's run has a stream, which its journal must drop with it."""
+
+    queue: str
+    id: str
+
+
 # Queries.
 
 
@@ -478,6 +517,30 @@ class GetJob(RoutedQuery, frozen=True, tag="job_get"):
 
     id: str
     queue: str | None = None
+
+
+class GetItems(RoutedQuery, frozen=True, tag="stream_get"):
+    """Get the `ItemPage` of a run's stream after an item's number, which is of the stream with this `origin`."""
+
+    queue: str
+    id: str
+    after: _Time = 0
+    origin: _Time = 0
+
+
+class ItemPage(msgspec.Struct, frozen=True, gc=False):
+    """The `items` that follow the number `after`, as JSON. If it `is_reset`, that number is a reset's."""
+
+    origin: int = 0
+    after: int = 0
+    items: list[bytes] = []
+    is_reset: bool = False
+    has_more: bool = False
+
+    @property
+    def has_news(self) -> bool:
+        """True if it has items or a reset."""
+        return self.is_reset or bool(self.items)
 
 
 class ListJobs(RoutedQuery, frozen=True, tag="job_list"):
@@ -623,9 +686,11 @@ Command = (
     | FireNow
     | PauseSchedule
     | SplitQueue
+    | AppendItems
+    | DropStream
 )
 ByIds = Extend | CancelJobs | RemoveJobs | RetryJobs
-Query = GetJob | ListJobs | ListQueues | ListSchedules | HasReadyJobs | NextPriority | GetSplit
+Query = GetJob | GetItems | ListJobs | ListQueues | ListSchedules | HasReadyJobs | NextPriority | GetSplit
 Reply = Enqueued | Polled | Changed | Refused | Moved
 
 

@@ -120,7 +120,7 @@ class SplitTransitions(Transitions):
         """Apply a request, or redirect it if its queue has moved."""
         moved = self._split.moved
         match command:
-            case Enqueue(queue=name) | messages.PauseQueue(name) if name in moved:
+            case Enqueue(queue=name) | messages.PauseQueue(name) | messages.AppendItems(name) if name in moved:
                 return Moved(moved)
             case messages.Poll(queues=names) if moved and not moved.keys().isdisjoint(names):
                 return Moved(moved)
@@ -140,7 +140,7 @@ class SplitTransitions(Transitions):
         """Apply a message, or relay it. An id doesn't name its queue, so unknown ones go to all partitions."""
         moved = self._split.moved
         match command:
-            case Enqueue(queue=name) | messages.PauseQueue(name) if name in moved:
+            case Enqueue(queue=name) | messages.PauseQueue(name) | messages.DropStream(name) if name in moved:
                 self._relay(moved[name], command)
                 return Changed(1)
         reply = self.apply(command)
@@ -287,6 +287,8 @@ class SplitTransitions(Transitions):
                 return False
             case state.RUN_COUNTS:
                 return key.startswith(state.run_counts_of(queue.name))
+            case state.STREAMS:
+                return key.startswith(state.streams_of(queue.name))
             case state.FAILED:
                 return row.decode() == queue.name
             case state.JOBS | state.LANES:

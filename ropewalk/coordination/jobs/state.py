@@ -37,6 +37,7 @@ RETRYING: Final = b"r"
 SLOTS: Final = b"s"
 TIMERS: Final = b"t"
 TURNS: Final = b"u"
+STREAMS: Final = b"v"
 
 LANES_END: Final = b"m"
 """The first key after all lanes. A lane's key goes on with a checksum, which may begin with any byte."""
@@ -239,6 +240,11 @@ def lane_key(queue: str, per: str) -> bytes:
 def run_counts_of(queue: str) -> bytes:
     """Return the prefix of the rows that count the jobs of each id in a queue. The id's checksum follows."""
     return RUN_COUNTS + checksum(queue.encode())
+
+
+def streams_of(queue: str) -> bytes:
+    """Return the prefix of the streams of a queue's runs: see `streams`."""
+    return STREAMS + checksum(queue.encode())
 
 
 def job_numbered(store: OrderedStore, number: int) -> Job | None:

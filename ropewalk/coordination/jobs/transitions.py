@@ -25,7 +25,7 @@ from typing import Final, cast
 import msgspec
 from msgspec.structs import replace
 
-from ropewalk.coordination.jobs import limits, messages
+from ropewalk.coordination.jobs import limits, messages, streams
 from ropewalk.coordination.jobs.fifo import Fifo
 from ropewalk.coordination.jobs.messages import (
     RELEASE_BYTES,
@@ -190,6 +190,11 @@ class Transitions:
                 return self._enqueue(command)
             case Poll():
                 return self._poll(command)
+            case messages.AppendItems():
+                return self._append_items(command)
+            case messages.DropStream(name, id_):
+                streams.drop(self._store, name, id_)
+                return Changed(1)
             case messages.NoteArchived(position):
                 return Changed(self._review_holds(position))
             case messages.Extend(ids, lease_ms):
@@ -645,6 +650,21 @@ class Transitions:
         self._renew(lease, self._now_ns + lease_ms * _MS)
         return None
 
+    def _append_items(self, command: messages.AppendItems) -> Changed | Refused:
+        lease = self._catalog.leases.get(command.job)
+        if lease is not None and lease.attempt == command.attempt and command.job_number in (0, lease.number):
+            number = lease.number
+        elif lease is None and command.step and command.job_number and not self._sees_all_leases:
+            # Only the order of attempts fences a job in another partition.
+            number = command.job_number
+        else:
+            return streams.SUPERSEDED
+        if command.reply_to and not streams.exists(self._store, command.queue, command.id):
+            begun = messages.StreamBegun(command.queue, command.id)
+            self.sent.append((Message(command.reply_to, _ENCODE(begun)), self.cause))
+        self.events.append(Event("stream_changed", f"{messages.ITEMS}{command.id}"))
+        return streams.append(self._store, command, job_number=number, now_ns=self._now_ns) or Changed(1)
+
     def _lease_of(self, worker: str, id_: str, attempt: int) -> Lease | None:
         lease = self._catalog.leases.get(id_)
         return lease if lease is not None and lease.attempt == attempt and lease.worker == worker else None
@@ -832,6 +852,8 @@ class Transitions:
     def _forget(self, job: Job) -> None:
         self._store.delete(JOBS + job.number.to_bytes(8))
         self._store.delete(IDS + job.id.encode())
+        if self._is_version_9 and not job.reply_to:
+            streams.drop(self._store, job.queue, job.id)
 
     def _each(self, ids: Sequence[str], change: Callable[[Job], Refused | None]) -> Changed:
         """Change each job that exists, and count the changes."""

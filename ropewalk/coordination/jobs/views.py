@@ -10,7 +10,7 @@ from typing import Any, cast
 
 from msgspec.structs import replace
 
-from ropewalk.coordination.jobs import limits, messages
+from ropewalk.coordination.jobs import limits, messages, streams
 from ropewalk.coordination.jobs.messages import Attempt, JobPage, JobState, JobSummary, JobView, QueueView, Stamped
 from ropewalk.coordination.jobs.state import (
     FAILED,
@@ -52,6 +52,8 @@ def answer(
         case messages.GetJob(id_):
             job = job_with_id(store, id_)
             return None if job is None or job.queue in split.moved else _view(catalog, job)
+        case messages.GetItems():
+            return streams.page(store, query)
         case messages.ListJobs():
             return _page(store, catalog, query, split.sweeping)
         case messages.ListQueues(now_ns):

@@ -243,7 +243,7 @@ class _Run:
         self._loop, self._context = asyncio.get_running_loop(), copy_context()
         self._replay = Replay(self._id, workflow)
         self._replay.newer = job.newer
-        self._replay.lease = job.id, job.attempt
+        self._replay.lease, self._replay.run_number = (job.id, job.attempt), activation.run_number
         self._declined: dict[str, str] = {}
         """Why each step, or the function under an empty name, needs other code.
 

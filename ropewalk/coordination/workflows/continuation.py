@@ -92,6 +92,7 @@ def next_run(
         has_shared_number=key_history.has_used_number(run, journal),
         backlog=run.backlog,
         accepted_repeat=run.accepted_repeat,
+        has_stream=run.has_stream,
     )
     if run.number == 1:
         writes[first_start_key(id_)] = journal[-1]

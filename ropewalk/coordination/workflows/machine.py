@@ -22,7 +22,7 @@ from typing import Any, Final, cast
 
 import msgspec
 
-from ropewalk.coordination.jobs.messages import A_COMMAND, Issued, JobEnded
+from ropewalk.coordination.jobs.messages import A_COMMAND, DropStream, Issued, JobEnded, StreamBegun
 from ropewalk.coordination.workflows import (
     backlog,
     continuation,
@@ -70,6 +70,7 @@ from ropewalk.coordination.workflows.messages import (
     TimeOver,
     Timer,
     Wake,
+    queue_name,
 )
 from ropewalk.coordination.workflows.operator_actions import mark_dropped, operate
 from ropewalk.coordination.workflows.queries import answer, check, listed_ids
@@ -120,7 +121,7 @@ from ropewalk.coordination.workflows.steps import apply_note, incident_in, job_e
 from ropewalk.core import keyed
 from ropewalk.core.attention import Finding, ReportingMachine
 from ropewalk.core.codec import encode_value
-from ropewalk.core.effects import At, Effect
+from ropewalk.core.effects import At, Effect, Send
 from ropewalk.core.keyed import Applied
 from ropewalk.core.keyed_state.state import CachedTable, keys_after
 from ropewalk.core.machine import Batch, Outcome, Saved
@@ -222,6 +223,12 @@ def _apply(state: Mapping[str, Value], entry: keyed.Entry[Command | Timer | Mess
             return overdue.report(state, command)
         case ConfirmTimer():
             return _confirm(state, entry, command)
+        case StreamBegun(queue, id_):
+            if isinstance(run := run_in(state, id_), QueuedRun) and queue == queue_name(run.workflow):
+                return Applied(None, {id_: msgspec.structs.replace(run, has_stream=True)})
+            return Applied(
+                None, {}, [Send("", DropStream(queue, id_), at=dispatch.settings_in(entry.settings).queue)]
+            )
         case SettleStart():
             return repeated_starts.settle(state, command)
     return _apply_to_run(state, entry, command)
@@ -533,7 +540,10 @@ def _changed(
             kept: Applied[Value] = Applied(None)
             if entry.version >= rules.RUNS_HAVE_TERMS and settings:
                 kept = key_history.left_by(id_, dispatch.queued(run), journal, is_in_app=settings.defers_timeouts)
-            return Applied(None, {**dict.fromkeys(keys), id_: None, PARTITION: counted, **kept.writes}, kept.effects)
+            effects = list(kept.effects)
+            if settings and dispatch.queued(run).has_stream:
+                effects.append(Send("", DropStream(queue_name(run.workflow), id_), at=settings.queue))
+            return Applied(None, {**dict.fromkeys(keys), id_: None, PARTITION: counted, **kept.writes}, effects)
         case _:
             return refusal("bad_input", "Version 1 of the workflows has no such command.")
 

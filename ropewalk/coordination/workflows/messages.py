@@ -10,7 +10,7 @@ from typing import Annotated, Final, Literal
 import msgspec
 
 from ropewalk.coordination.jobs.limits import QUEUE_NAME_CHARS_MAX
-from ropewalk.coordination.jobs.messages import Enqueue, Issued, JobEnded
+from ropewalk.coordination.jobs.messages import Enqueue, Issued, JobEnded, StreamBegun
 from ropewalk.coordination.workflows.limits import RUN_ID_CHARS_MAX, WAIT_MAX_S
 from ropewalk.coordination.workflows.state import (
     TIME_MAX_NS,
@@ -552,7 +552,7 @@ Command = (
     | DiscardIncidents
 )  # fmt: skip
 Timer = TimeOver | Forget | Wake | ExpireUnclaimed | ReportOvertaken | ForgetIncident | ForgetHistory
-Message = JobEnded | StartChild | ChildEnded
+Message = JobEnded | StartChild | ChildEnded | StreamBegun
 Query = (
     GetRun | GetSummary | GetJournal | GetJournals | ListRuns | ListNewest | ListUnended | ListOverdue | ListIncidents
     | ListRepeatedStarts

@@ -280,6 +280,7 @@ class Replay:
         """The stamps of the input, of the step's result that is being decoded, and of the `result`."""
         self.newer: tuple[bytes, ...] = ()
         self.lease = "", 0
+        self.workflow_name, self.run_number = workflow.name, 1
         """The id and attempt of the activation's job."""
         self.release = b""
         """The id of this code, unless it has started the run."""

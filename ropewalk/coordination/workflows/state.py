@@ -270,6 +270,8 @@ class QueuedRun(Run, frozen=True, tag="queued_run", omit_defaults=True, gc=False
     """True if its unread signals approach a limit. It is then in the index `UNREAD`, until it ends."""
     accepted_repeat: bytes = b""
     """The `digest` of the last `RepeatedStart` that was no conflict."""
+    has_stream: bool = False
+    """True if the job queue has items that its steps have yielded."""
 
     @property
     def incarnation(self) -> int:

@@ -76,11 +76,11 @@ class Subscriptions:
 
     def __init__(self) -> None:
         self._producers: set[Future[None]] = set()
-        self._is_closed = False
+        self.is_closed = False
 
     async def updates(self, start: Callable[[Watcher], Future[None]]) -> Updates:
         """Start a producer, yield its updates until it ends, and cancel it if the reader leaves first."""
-        if self._is_closed:
+        if self.is_closed:
             return
         watcher = Watcher()
         self._producers.add(producer := start(watcher))
@@ -96,7 +96,7 @@ class Subscriptions:
 
     def close(self) -> None:
         """End all subscriptions, and later ones at once."""
-        self._is_closed = True
+        self.is_closed = True
         for producer in self._producers.copy():
             producer.cancel()
 

@@ -146,6 +146,11 @@ class InlineWorker:
         view: JobView | None = self._ask(messages.GetJob(id_), JobView | None)
         return view
 
+    def items(self, query: messages.GetItems) -> messages.ItemPage:
+        """Return a page of a run's stream."""
+        page: messages.ItemPage = self._ask(query, messages.ItemPage)
+        return page
+
     def is_running(self, id_: str) -> bool:
         """Return True if some thread runs the job with this id, or the workflow's run."""
         return any(id_ in (held, run_of_job(held)) for held, _ in self._holding)

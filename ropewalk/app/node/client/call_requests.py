@@ -11,6 +11,7 @@ import msgspec
 
 from ropewalk.app.callables.calls.functions import Function, Options
 from ropewalk.app.callables.jobs import RESULT_WAIT_S, AnswerCall, QueuedFunction, ResultCall
+from ropewalk.app.callables.streams import APPEND_PATH, AppendCall
 from ropewalk.app.database.messages import LEASE_PARAMETER, RESULT, LeasedCall
 from ropewalk.app.database.transactions.queue import EPOCH, nanoseconds
 from ropewalk.app.node.client.call_batcher import RemoteCall
@@ -28,6 +29,8 @@ def request_of(work: RemoteCall, headers: Mapping[str, str]) -> HttpRequest:
     path = path_of(function)
     if work.stamp:
         headers = {**headers, STAMP: work.stamp}
+    if isinstance(call, AppendCall):
+        return HttpRequest("POST", APPEND_PATH, {}, call.arguments, os.urandom(16).hex(), headers)
     if isinstance(call, ResultCall):
         path += "/result"
         return HttpRequest("POST", path, body=call.arguments, headers=headers, changes=False, wait_s=RESULT_WAIT_S)

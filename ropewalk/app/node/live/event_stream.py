@@ -45,8 +45,13 @@ def wants_stream(request: Request) -> bool:
     return request.method == "GET" and EVENT_STREAM in (header(request, b"accept") or "").lower()
 
 
-async def stream_response(request: Request, bodies: AsyncGenerator[bytes, None], *endings: Ending) -> Response:
-    """Wait for the first JSON body, and return the response that streams them all. Raises what the first raises."""
+async def stream_response(
+    request: Request, bodies: AsyncGenerator[bytes, None], *endings: Ending, are_events: bool = False
+) -> Response:
+    """Wait for the first body, and return the response that streams them all. Raises what the first raises.
+
+    Each is the JSON of one event, unless they `are_events` already.
+    """
     try:
         if (first := await anext(bodies, None)) is None:
             raise NotAccepted("The app is shutting down. Retry, or use another node.", retry_after_s=1.0)
@@ -58,7 +63,7 @@ async def stream_response(request: Request, bodies: AsyncGenerator[bytes, None],
             raise
         # An `EventSource` gives up for good at any status but 200, and tries again after an empty stream.
         return Response(b"retry: 1000\n\n", media_type=EVENT_STREAM, headers={"cache-control": "no-store"})
-    return _EventStream(first, bodies, endings)
+    return _EventStream(first, bodies, endings, bytes if are_events else event_data)
 
 
 async def until_revoked(identify: Callable[[Scope], Awaitable[Caller | None]], scope: Scope) -> None:
@@ -73,7 +78,14 @@ async def until_revoked(identify: Callable[[Scope], Awaitable[Caller | None]], s
 class _EventStream(Response):
     media_type = EVENT_STREAM
 
-    def __init__(self, first: bytes, bodies: AsyncGenerator[bytes, None], endings: tuple[Ending, ...]) -> None:
+    def __init__(
+        self,
+        first: bytes,
+        bodies: AsyncGenerator[bytes, None],
+        endings: tuple[Ending, ...],
+        encode: Callable[[bytes], bytes],
+    ) -> None:
+        self._encode = encode
         self._first, self._bodies, self._endings = [first], bodies, endings
         self.status_code, self.background = 200, None
         # nginx buffers a response unless it has this header.
@@ -100,20 +112,20 @@ class _EventStream(Response):
 
         async def results() -> None:
             try:
-                await write(_RECONNECT + _data(self._first.pop()))
+                await write(_RECONNECT + self._encode(self._first.pop()))
                 async for body in self._bodies:
                     try:
                         _hold(scope, body)
                     except RopewalkError:
                         return  # The client connects again, and then learns why.
-                    event = _data(body)
+                    event = self._encode(body)
                     # An idle stream must not keep copies of its result.
                     del body
                     await write(event)
                     del event
             except RopewalkError as error:
                 if not isinstance(error, NotAccepted):
-                    await write(b"event: problem\n" + _data(bytes(problem_response(error).body)))
+                    await write(b"event: problem\n" + event_data(bytes(problem_response(error).body)))
 
         async def keep_alive() -> None:
             while True:
@@ -135,6 +147,7 @@ def _hold(scope: Scope, body: bytes) -> None:
         claim.reserve(len(body))
 
 
-def _data(json: bytes) -> bytes:
+def event_data(json: bytes) -> bytes:
+    """Return the end of an event that has this JSON."""
     # In JSON a line break can only be white space.
     return b"data: %b\n\n" % json.translate(None, b"\r\n")

@@ -1,4 +1,4 @@
-"""An app's commands and queries as FastAPI routes, with the paths, headers and responses of `ropewalk serve`.
+"""An app's functions as FastAPI routes, with the paths, headers and responses of `ropewalk serve`.
 
 FastAPI runs the user's dependencies, but neither parses the body nor encodes the result: the function's own codecs
 do. So the schemas reach FastAPI's document through `openapi_extra` and `fastapi_components`. Only this module and
@@ -21,6 +21,7 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
 
 from ropewalk.app.callables.calls.functions import Backend, Command, Function, Options
+from ropewalk.app.callables.jobs import AwaitResult, QueuedFunction, ResultCall
 from ropewalk.app.database.limits import LIVE_ROUTER_STREAM_S
 from ropewalk.app.database.messages import RESULT, value_in
 from ropewalk.app.errors import AppUsageError
@@ -39,7 +40,9 @@ from ropewalk.app.node.serving.routes import (
     response_of,
     summary_of,
 )
+from ropewalk.app.node.serving.run_requests import JobStarted, call_about_run, outcome_for, start_call, start_options
 from ropewalk.app.node.serving.schemas import FIELD_NAMES, problem_schema, request_schema, response_schema
+from ropewalk.app.node.serving.stream_routes import WATCH_PARAMETERS, watch_response
 from ropewalk.app.node.serving.url_arguments import ALL_AS_JSON, arguments_among, parameters_in
 from ropewalk.core.callers import Caller
 from ropewalk.core.limits import COMMAND_BYTES_MAX
@@ -62,11 +65,13 @@ from ropewalk.http.requests import (
     priority_of,
 )
 from ropewalk.observability.metrics import access_refused
-from ropewalk.runtime.operations import COMMAND_PARAMETERS, JSON, LEVEL_PARAMETERS, STAMP, Parameter
+from ropewalk.runtime.operations import COMMAND_PARAMETERS, JSON, LEVEL_PARAMETERS, STAMP, WRITE_PARAMETERS, Parameter
 from ropewalk.storage.read_levels import STRONG
 
 _STAMP: Final = STAMP.lower().encode()
 _NO_STORE: Final = b"cache-control", b"no-store"
+
+_RunHandler = Callable[[Backend, Request, Options], Awaitable[Response]]
 
 
 def router_of(
@@ -80,6 +85,10 @@ def router_of(
     """Return a router with the routes of each function. `options` are those of `APIRouter`."""
     router = APIRouter(**options)
     components: Document = {}
+    for each in functions:
+        if isinstance(each, QueuedFunction):
+            _add_run_routes(router, each, backend, components, by_alias=by_alias)
+    functions = [each for each in functions if not isinstance(each, QueuedFunction)]
     queries = [each for each in functions if get and not isinstance(each, Command)]
     for method, function in [*(("POST", each) for each in functions), *(("GET", each) for each in queries)]:
         is_get, result = method == "GET", function.codecs["return"]
@@ -155,6 +164,85 @@ def _endpoint(
         if is_get and not (response.raw_headers and "cache-control" in response.headers):
             answer.raw_headers = [*[each for each in answer.raw_headers if each[0] != _NO_STORE[0]], _NO_STORE]
         # These are the headers and cookies that dependencies have set.
+        answer.raw_headers += response.raw_headers
+        return answer
+
+    return endpoint
+
+
+def _add_run_routes(
+    router: APIRouter,
+    function: QueuedFunction[Any, Any],
+    backend: Callable[[], Backend],
+    components: Document,
+    *,
+    by_alias: bool,
+) -> None:
+    """Add the routes that start a job or a workflow, wait for a run's result, and follow its stream."""
+    if by_alias and function.codecs["return"].has_models:
+        raise AppUsageError(f"`by_alias` can't rename the stored results of {function.name}. Use a second router.")
+
+    async def start(opened: Backend, request: Request, options: Options) -> Response:
+        call = start_call(function, request, options.caller, await _body_of(request) or b"{}")
+        options = msgspec.structs.replace(
+            start_options(request), deadline_s=options.deadline_s, caller=options.caller
+        )
+        return response_of(function, await opened.call(function, call, function._keyed(options)), "")
+
+    async def result(opened: Backend, request: Request, options: Options) -> Response:
+        call = call_about_run(function, ResultCall, AwaitResult, await _body_of(request))
+        reply = await opened.call(function, call, options)
+        if type(call) is ResultCall and STAMP in request.headers:
+            reply = outcome_for(function, reply, request.headers[STAMP])
+        return response_of(function, reply, "")
+
+    async def watch(opened: Backend, request: Request, options: Options) -> Response:
+        return await watch_response(function, opened, request, options, *_endings(opened, function, request))
+
+    def add(method: str, suffix: str, handle: _RunHandler, summary: str, **described: Any) -> None:
+        path, name = path_of(function) + suffix, function.name + suffix.replace("/", "_")
+        endpoint = traced(_run_endpoint(function, backend, handle), router.prefix + path)
+        router.add_api_route(path, endpoint, methods=[method], name=name, summary=summary, **described)
+
+    def schema_of(kind: type) -> Document:
+        schema: Document = msgspec.json.schema(kind)["$defs"][kind.__name__]
+        return schema
+
+    described = _described(function, components, is_get=False, by_alias=False, response=schema_of(JobStarted))
+    add("POST", "", start, summary_of(function), **described)
+    waiting = {"requestBody": {"content": {JSON: {"schema": schema_of(AwaitResult)}}}}
+    add("POST", "/result", result, f"Wait for the result of {function.name}", openapi_extra=waiting)
+    if function.has_stream:
+        events = {"200": {"content": {EVENT_STREAM: {"schema": {"type": "string"}}}}}
+        watching = {"parameters": _parameters(WATCH_PARAMETERS), "responses": events}
+        add("GET", "/watch", watch, f"Follow the stream of a run of {function.name}", openapi_extra=watching)
+
+
+def _run_endpoint(
+    function: QueuedFunction[Any, Any], backend: Callable[[], Backend], handle: _RunHandler
+) -> Callable[..., Awaitable[Response]]:
+    async def endpoint(request: Request, response: Response) -> Response:
+        claim = None
+        try:
+            is_form = request.method == "POST" and not has_media_type(request, JSON)
+            if is_form and (problem := cross_site_problem(request.scope)):
+                raise problem
+            opened, caller = backend(), _caller_of(request)
+            if caller is None and isinstance(opened, EmbeddedBackend) and opened.is_guarded:
+                caller = await _verified_caller(opened, function, request)
+            if caller is None and function.is_restricted:
+                raise _without_caller(function, request)
+            if caller is not None:
+                check_permission(caller, function.needs, function.owner)
+                claim = admit(request.scope, caller)
+            answer = await handle(opened, request, Options(deadline_s=deadline_s_of(request), caller=caller))
+            if claim is not None:
+                answer, claim = ClaimedResponse(answer, claim), None
+        except RopewalkError as error:
+            answer = error_response(error)
+        finally:
+            if claim is not None:
+                claim.close()
         answer.raw_headers += response.raw_headers
         return answer
 
@@ -239,9 +327,16 @@ async def _body_of(request: Request) -> bytes:
     return b"".join(pieces)
 
 
-def _described(function: Function[Any, Any], components: Document, *, is_get: bool, by_alias: bool) -> dict[str, Any]:
+def _described(
+    function: Function[Any, Any],
+    components: Document,
+    *,
+    is_get: bool,
+    by_alias: bool,
+    response: Document | None = None,
+) -> dict[str, Any]:
     """Return the arguments of `add_api_route` that document a function. A router's routes share `components`."""
-    response = response_schema(function, components, by_alias=by_alias)
+    response = response or response_schema(function, components, by_alias=by_alias)
     request: dict[str, Any] = request_schema(function, components)
     for name, schema in request["properties"].items():
         if reachable(schema, components):
@@ -264,12 +359,17 @@ def _described(function: Function[Any, Any], components: Document, *, is_get: bo
         ]
     else:
         options = COMMAND_PARAMETERS if isinstance(function, Command) else LEVEL_PARAMETERS
+        options = WRITE_PARAMETERS if isinstance(function, QueuedFunction) else options
         extra["requestBody"] = {"required": "required" in request, "content": {JSON: {"schema": request}}}
-    extra["parameters"] += [
+    extra["parameters"] += _parameters(options)
+    return {"response_model": model_of(response, reachable([response, extra], components)), "openapi_extra": extra}
+
+
+def _parameters(options: Sequence[Parameter]) -> list[Document]:
+    return [
         {"name": each.name, "in": each.place, "description": each.summary, "schema": msgspec.json.schema(each.type)}
         for each in options
     ]
-    return {"response_model": model_of(response, reachable([response, extra], components)), "openapi_extra": extra}
 
 
 def _alias(name: str, schema: Document, components: Document) -> Document:
