@@ -9,7 +9,7 @@ from typing import Final
 
 import msgspec
 
-HIDDEN: Final = "••••"
+from ropewalk.coordination.private_fields import HIDDEN
 
 _SECRET: Final = re.compile(
     r"(?:^|_)(?:pass(?:word|wd|phrase|code)?|secret|token|api_?key|private_?key|signing_?key|authorization|cookie"

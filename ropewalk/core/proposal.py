@@ -28,7 +28,7 @@ from ropewalk.core.codec import checksum
 from ropewalk.core.earlier_ids import RekeyedRequest
 from ropewalk.core.event_feed import Feed
 from ropewalk.core.logged_callers import attributed
-from ropewalk.core.machine import NO_ID, AttributedRequest, Received, Request
+from ropewalk.core.machine import NO_ID, AttributedRequest, Event, Received, Request
 from ropewalk.core.mailbox import Evaluated, Mailbox, Retention
 from ropewalk.core.pausable import Pausable
 from ropewalk.core.reply_store import ReplyStore, any_reply_in, entry_for, is_purged, reply_in
@@ -208,6 +208,10 @@ class Evaluating(ResultStore, Protocol):
 
     def opened(self, reply: bytes) -> bytes:
         """Return a stored reply that ends with `SEALED` as its caller gets it."""
+        ...
+
+    def opened_event(self, event: Event) -> Event:
+        """Return a stored event whose data `is_sealed_value` as its readers get it."""
         ...
 
     def discard_waiters(self) -> None:

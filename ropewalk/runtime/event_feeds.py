@@ -8,15 +8,26 @@ Checked by: tests/app/state_machine/splits/test_events.py
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
-from typing import Final, NoReturn
+from typing import Final, NamedTuple, NoReturn
 
 from ropewalk.core.partitioning import count_of
 from ropewalk.errors import NotAccepted
+from ropewalk.runtime.extensions import ExtensionKey
 from ropewalk.runtime.handles import FeedPage, PartitionHandle, ServiceHandle
 from ropewalk.storage.read_levels import STRONG
 
 _POLL_S: Final = 0.05
 _END_S: Final = 5.0
+
+
+class EventSealing(NamedTuple):
+    """The functions with which a reader stores an event's JSON. `sealed` also takes the event's stamp."""
+
+    sealed: Callable[[bytes, bytes], bytes]
+    opened: Callable[[bytes], bytes]
+
+
+EVENT_SEALING: Final = ExtensionKey("ropewalk.event_sealing", default=EventSealing(lambda json, _: json, bytes))
 
 
 async def read_feeds(service: ServiceHandle) -> dict[str, FeedPage]:

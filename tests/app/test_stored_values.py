@@ -9,17 +9,24 @@ from typing import Annotated, Any
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
+import msgspec
 import pytest
 from pydantic import BaseModel
 
 from ropewalk import App, Flow, Refuse
 from ropewalk.app import Encoded
-from ropewalk.app.callables.answer_types import with_types
+from ropewalk.app.callables.calls import functions
 from ropewalk.app.callables.calls.sealed_replies import opened
+from ropewalk.app.callables.json_types import with_types
 from ropewalk.app.database.messages import RESULT_OUTDATED
 from ropewalk.app.database.rows.codec import RowCodec
+from ropewalk.app.database.rows.encodings import EncodingError
 from ropewalk.app.database.rows.forms import same
-from ropewalk.app.errors import AppUsageError
+from ropewalk.app.database.rows.sealed_values import opened_json
+from ropewalk.events.webhooks import limits as webhook_limits
+from ropewalk.events.webhooks import with_webhooks
+from tests.events.webhooks.receiver import answer, receiving
+from tests.events.webhooks.shop import Shop
 from tests.waiting import until
 
 SECRET = "pancreatic carcinoma"
@@ -35,6 +42,10 @@ class Patient:
 class PatientModel(BaseModel):
     id: int
     diagnosis: Annotated[str, CIPHER]
+
+
+def on_disk(folder):
+    return [each for each in folder.rglob("*") if each.is_file() and SECRET.encode() in each.read_bytes()]
 
 
 def clinic(row_type=Patient):
@@ -89,7 +100,7 @@ async def test_no_encoded_field_reaches_the_disk_in_plain_text(tmp_path, row_typ
         assert await (await letter.using(key="first").start(patient)).result() == patient
         assert await (await treat.start(patient)).result() == patient
         assert seen == [SECRET] * 5
-        assert not [each for each in tmp_path.rglob("*") if each.is_file() and SECRET.encode() in each.read_bytes()]
+        assert not on_disk(tmp_path)
 
 
 def test_a_key_is_not_reused_with_another_secret():
@@ -101,21 +112,99 @@ def test_a_key_is_not_reused_with_another_secret():
             letter.start_sync(Patient(1, "cold"))
 
 
-def test_events_and_signals_refuse_an_encoded_field():
-    app, _ = clinic()
+def ward(received_as):
+    app, mail, seen = App("ward"), App("mail"), []
 
     @app.command
-    def publish() -> None:
-        app.publish("admitted", "1", [Patient(1, SECRET)])
+    def admit(diagnosis: str) -> None:
+        app.publish("admitted", "1", Patient(1, diagnosis))
 
-    @app.command
-    def signal() -> None:
-        app.code.functions["treat"].answer("1", "seen", Patient(1, SECRET))
+    @app.workflow(reuse="same")
+    async def stay(flow: Flow) -> str:
+        patient = await flow.wait("seen", type=received_as, timeout_s=3_600)
+        await flow.wait("left", timeout_s=3_600)
+        seen.append(patient)
+        return ""
 
-    with app.test():
-        for command in publish, signal:
-            with pytest.raises(AppUsageError, match="`diagnosis` of Patient"):
-                command.call_sync()
+    @mail.subscribe("ward", "admitted")
+    def on_admitted(subject: str, patient: received_as) -> None:
+        seen.append(patient)
+
+    return app, mail, seen
+
+
+@pytest.mark.parametrize(
+    ("received_as", "patient"), [(Patient, Patient(1, SECRET)), (dict, vars(Patient(1, SECRET)))]
+)
+@pytest.mark.anyio
+async def test_events_and_signals_are_stored_encoded_and_read_in_the_clear(tmp_path, received_as, patient):
+    app, mail, seen = ward(received_as)
+    async with app.open(f"sqlite:{tmp_path}", together=[mail]):
+        await app.code.functions["admit"].call(SECRET)
+        run = await app.code.functions["stay"].start()
+        for _ in range(2):
+            await run.answer("seen", Patient(1, SECRET))
+        with pytest.raises(Refuse, match="answered"):
+            await run.answer("seen", Patient(1, "flu"))
+        await run.answer("left", True)
+        await until(lambda: len(seen) == 2)
+        assert seen == [patient] * 2
+        assert not on_disk(tmp_path)
+
+
+@pytest.mark.anyio
+async def test_a_failed_webhook_is_stored_encoded_and_repeated_in_the_clear(tmp_path, monkeypatch):
+    monkeypatch.setattr(webhook_limits, "RETRY_DELAYS_S", (0,))
+    app = with_webhooks(ward(Patient)[0])
+    async with receiving() as receiver, app.open(f"sqlite:{tmp_path}") as node:
+        receiver.answers = lambda _: answer(500 if len(receiver.got) == 1 else 200)
+        await Shop(node).add(receiver)
+        await app.code.functions["admit"].call(SECRET)
+        await until(lambda: len(receiver.got) == 2)
+        assert [each.event["data"] for each in receiver.got] == [{"id": 1, "diagnosis": SECRET}] * 2
+        assert not on_disk(tmp_path)
+
+
+def test_an_outbox_has_no_encoded_field_in_plain_text(monkeypatch):
+    (app, seen), rows = clinic(), []
+    letter = app.code.functions["letter"]
+    monkeypatch.setattr(functions, "run_in_test", lambda _, deliver: (rows.extend(deliver.args), deliver()))
+    with app.test() as test:
+        for _ in range(2):
+            letter.using(key="k").enqueue_in(None, Patient(1, SECRET))
+        assert seen == [SECRET]
+        assert len(rows) == 2
+        assert SECRET.encode() not in b"".join(rows) + msgspec.msgpack.encode(test._logs)
+
+
+def test_a_sealed_value_is_opened_after_its_class_is_renamed_and_only_with_its_key():
+    sample = (
+        b'{"$sealed":"MDAwMDVCMjIzMDMzMzc2MzM5MzIzMTM0NjU2NTY2MzczNDYzNjMzMzM4MzgzNzY2'
+        b'MzM2MTM0NjYzMDM4MzU2MjM0NjUzMTM3MjIyQzdCMjI2OTY0MjIzQTMxN0Q1RA==","by":["gone:Patient"]}'
+    )
+    other = Encoded(bytes, lambda stored: stored[::-1])
+    assert opened_json(sample, [other, CIPHER]) == b'{"id":1}'
+    with pytest.raises(EncodingError, match="Patient"):
+        opened_json(sample, [other])
+
+
+@pytest.mark.parametrize(
+    "data", [Decimal(12), {"days": [date(2027, 1, 1)], "n": 2, "price": Decimal(12)}, {"text": "12"}]
+)
+def test_an_untyped_event_keeps_its_types(data):
+    shop, books, seen = App("shop"), App("books"), []
+
+    @shop.command
+    def sell() -> None:
+        shop.publish("sold", "1", data)
+
+    @books.subscribe("shop", "sold")
+    def on_sold(subject: str, sale: Any) -> None:
+        seen.append(sale)
+
+    with shop.test(together=[books]):
+        sell.call_sync()
+    assert same(seen, [data])
 
 
 def test_stored_samples_are_read():

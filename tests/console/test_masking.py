@@ -2,7 +2,8 @@
 
 import pytest
 
-from ropewalk.console.masking import HIDDEN, is_secret, masked, masked_data, masked_text, without_cards
+from ropewalk.console.masking import is_secret, masked, masked_data, masked_text, without_cards
+from ropewalk.coordination.private_fields import HIDDEN
 
 CARD = "4111111111111111"
 

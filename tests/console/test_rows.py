@@ -20,7 +20,8 @@ from ropewalk.app.database.store.keys import encode_key
 from ropewalk.app.node.local_backend import EmbeddedBackend
 from ropewalk.app.state_machine.deploys import migrations
 from ropewalk.app.state_machine.execution.repairs import REPAIR
-from ropewalk.console.masking import HIDDEN, masked
+from ropewalk.console.masking import masked
+from ropewalk.coordination.private_fields import HIDDEN
 from tests.access import test_console as guarded
 from tests.app.bank import KINDS
 from tests.app.test_history import books

@@ -46,7 +46,7 @@ def shop():
 
     async def order(flow: Flow, given: dict[str, str]) -> None:
         await flow.do(charge, given["name"], pause_s=0)
-        await flow.do(Target("mail", Enqueue("any", "mail", b'{"to":"fail"}')))
+        await flow.do(Target("mail", Enqueue("any", "mail", b'{"to":"fail","name":"Rosa"}')))
         await flow.do(Target("pack", Child("pack", "cup")))
 
     async def approval(flow: Flow, name: str) -> None:
@@ -76,9 +76,16 @@ def test_a_run_shows_each_failed_attempt_and_links_to_its_job_and_child() -> Non
             assert "The bank is closed." in shown
             assert "The mail server is down." in shown
         assert "Rosa" not in f"{page}{data}{text}"
-        assert "Rosa" in await command("job", "show", "o1", "--private", "--url", console.url)
+        for group in "job", "workflow":
+            assert "Rosa" not in await command(group, "show", "o1", "--json", "--url", console.url)
+            assert "Rosa" in await command(group, "show", "o1", "--private", "--json", "--url", console.url)
+        assert "Rosa" not in (await console.http.get("/workflows/o1")).text
+        assert "Rosa" in (await console.http.get("/workflows/o1?private=true")).text
         steps = json.loads(await command("job", "show", "o1", "--json", "--url", console.url))["steps"]
         assert [(each["name"], len(each["failures"])) for each in steps] == [("charge", 1), ("mail", 1), ("pack", 0)]
+        for private in False, True:
+            job = await console.http.get("/job-details", params={"id": steps[1]["job"], "private": private})
+            assert ("Rosa" in job.raise_for_status().text) == private
         for label in ("job", steps[2]["child"]):
             assert links_of((await console.http.get(links_of(page)[label])).text)["o1"].endswith("run=o1")
         refused = await command("job", "retry", steps[1]["job"], "--who", "ann", "--url", console.url, code=1)

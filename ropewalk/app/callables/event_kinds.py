@@ -8,20 +8,26 @@ Checked by: tests/app/test_declared_events.py
 """
 
 from collections.abc import Mapping
-from functools import cached_property
+from functools import cached_property, lru_cache
 from typing import Any, Generic, Protocol, TypeVar, overload
 
 import msgspec
+from msgspec.structs import replace
 
 from ropewalk.app.callables.calls.results import declared_members
-from ropewalk.app.database.evolution.stamps import AppCode, undeclared
+from ropewalk.app.callables.json_types import types_of
+from ropewalk.app.database.evolution.stamps import AppCode, decoded, encoded, undeclared
+from ropewalk.app.database.rows.classes import has_fields
 from ropewalk.app.database.rows.codecs import INVALID, Codec, reason_of, to_finite_json, to_json
-from ropewalk.app.database.rows.encodings import encoded_field_in
-from ropewalk.app.database.rows.forms import SCALARS
+from ropewalk.app.database.rows.encodings import encoding_classes
+from ropewalk.app.database.rows.forms import NATIVE
 from ropewalk.app.database.rows.layouts import layout_of, rewritten
+from ropewalk.app.database.rows.records import tag_of_class
+from ropewalk.app.database.rows.sealed_values import sealed_json
 from ropewalk.app.database.transactions.seeds import next_event_seed
 from ropewalk.app.database.transactions.transaction import current
 from ropewalk.app.errors import AppUsageError, user_line
+from ropewalk.coordination.jobs.messages import RELEASE_BYTES
 from ropewalk.core.codec import encode_value
 from ropewalk.core.json_layouts import Layout
 from ropewalk.core.machine import Event
@@ -112,14 +118,24 @@ def publish(code: Publisher, kind: str, subject: str, data: object) -> None:
                 f"{code.name} has not declared the event {kind!r}. "
                 f"Use one of {', '.join(map(repr, declared))}, or add app.event({kind!r}, …)."
             )
-        encoded = encode_value(msgspec.json.decode(json))
-        stamp = b"" if type(data) in SCALARS else undeclared(code).stamp_of(data)
+        plain = msgspec.json.decode(json)
+        stamp = b"" if type(data) in NATIVE or type(data) is float else undeclared(code).stamp_of(data)
+        if stamp:
+            is_untyped = declared[kind].codec.has_any if declared else not has_fields(type(data))
+            types = types_of(data) if is_untyped and plain != data else None
+            if classes := encoding_classes(data):
+                plain = msgspec.json.decode(sealed_json(json, classes))
+            if types or classes:
+                stamp = _extended(stamp, to_json(types), tuple(classes))
+        stored = encode_value(plain)
     except INVALID as error:
         raise AppUsageError(f"This event can't be published: {error}.") from error
-    if stamp and (field := encoded_field_in(data)):
-        raise AppUsageError(
-            f"An event is stored and sent in plain text, so it can't have the `Encoded` field {field}. Publish the "
-            "row's key, or a dict with the fields that subscribers may read."
-        )
     transaction.inherited_bytes += len(stamp)
-    transaction.events.append(Event(kind, subject, encoded, stamp, next_event_seed(transaction, kind, subject)))
+    transaction.events.append(Event(kind, subject, stored, stamp, next_event_seed(transaction, kind, subject)))
+
+
+@lru_cache(256)
+def _extended(stamp: bytes, types: bytes, classes: tuple[type, ...]) -> bytes:
+    """Return an event's stamp with the types that its JSON lacks, and the classes that seal it."""
+    whole = replace(decoded(stamp), types=msgspec.json.decode(types), sealed_by=[*map(tag_of_class, classes)])
+    return stamp[:RELEASE_BYTES] + encoded(whole)

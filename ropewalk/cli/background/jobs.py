@@ -13,11 +13,10 @@ from contextlib import suppress
 from heapq import merge
 from http import HTTPStatus
 from itertools import islice
-from typing import Any, Final
+from typing import Final
 
 import click
 import msgspec
-from msgspec.structs import replace
 
 from ropewalk.cli.background import workflow_runs as runs
 from ropewalk.cli_toolkit.app_option import add_app_option
@@ -38,6 +37,7 @@ from ropewalk.cli_toolkit.terminal import say
 from ropewalk.console.masking import masked
 from ropewalk.coordination.jobs.messages import JobState
 from ropewalk.coordination.jobs.owners import START_QUEUE, WORKFLOW_QUEUES, is_unserved
+from ropewalk.coordination.private_fields import HIDDEN
 from ropewalk.coordination.workflows.state import RETRYING
 from ropewalk.host.system import now_ns
 
@@ -96,10 +96,10 @@ def _has_workflows(client: CommandClient) -> bool:
     return any(row["name"].startswith(WORKFLOW_QUEUES) for row in client.rows("/job-queues", _QUEUE, member="items"))
 
 
-def _find_job(client: CommandClient, id_: str) -> Json | None:
+def _find_job(client: CommandClient, id_: str, *, with_private: bool = False) -> Json | None:
     """Return the job with this id. Return None if the id is unknown, or names a scheduled workflow run."""
     try:
-        row = client.get("/job-details", _DETAILS, id=id_)
+        row = client.get("/job-details", _DETAILS, id=id_, **runs.private_query(with_private=with_private))
     except Refusal as refusal:
         if refusal.problem.get("status") != HTTPStatus.NOT_FOUND:
             raise
@@ -109,30 +109,20 @@ def _find_job(client: CommandClient, id_: str) -> Json | None:
 
 @job.command()
 @click.argument("id_", metavar="ID")
-@click.option("--private", "with_private", is_flag=True, help="Show private fields and secrets, and whole texts.")
+@runs.private_option
 @with_client
 def show(client: CommandClient, *, id_: str, with_private: bool, as_json: bool) -> None:
     """Show a job's attempts, or a workflow run's steps."""
-    # A job's `per` is the value of an argument.
-    private = {*client.get("/job-queues", dict).get("private", ()), "per"}
-
-    def shown(value: Any) -> Any:
-        return value if with_private else masked(value, private)
-
-    row = _find_job(client, id_)
+    row = _find_job(client, id_, with_private=with_private)
     if row is None:
-        view = runs.find(client, id_) if _has_workflows(client) else None
+        view = runs.find(client, id_, with_private=with_private) if _has_workflows(client) else None
         if view is None:
             raise click.ClickException(f"There is no job {id_!r}, and no such run. It may have ended long ago.")
-        view = replace(
-            view,
-            input=shown(view.input),
-            summary=replace(view.summary, result=shown(view.summary.result)),
-            journal=[replace(each, value=shown(each.value)) for each in view.journal],
-        )
         runs.show(view, lambda job_id: _find_job(client, job_id), as_json=as_json)
         return
-    row |= shown({name: row[name] for name in ("arguments", "result", "per") if name in row})
+    if not with_private:
+        # A job's `per` is the value of an argument.
+        row |= {name: masked(row[name]) for name in ("arguments", "result")} | {"per": row.get("per", "") and HIDDEN}
     if as_json:
         say(msgspec.json.encode(row))
         return

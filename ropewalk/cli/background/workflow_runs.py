@@ -9,11 +9,14 @@ from http import HTTPStatus
 from typing import Final
 from urllib.parse import quote
 
+import click
 import msgspec
+from msgspec.structs import replace
 
 from ropewalk.cli_toolkit.client import CommandClient, Denied, Json, Refusal, json_of, json_with
 from ropewalk.cli_toolkit.tables import moment
 from ropewalk.cli_toolkit.terminal import say
+from ropewalk.console.masking import masked
 from ropewalk.coordination.jobs.messages import Attempt
 from ropewalk.coordination.jobs.owners import WORKFLOW_QUEUES
 from ropewalk.coordination.workflows.messages import View, stored_id
@@ -22,6 +25,10 @@ from ropewalk.coordination.workflows.timeline import RUN_STATES, steps_of
 
 STATES: Final = (*RUN_STATES, RETRYING)
 """The values of `--state` that select runs."""
+
+private_option: Final = click.option(
+    "--private", "with_private", is_flag=True, help="Show private fields and secrets, and whole texts."
+)
 
 _RUN: Final = json_with(id=str, workflow=str, state=str, why=str, stuck=str, began_ns=int)
 
@@ -37,16 +44,35 @@ def newest(client: CommandClient, *, queue: str | None, state: str | None) -> It
     return (row for row in map(_as_job, runs) if queue in (None, row["queue"]))
 
 
-def find(client: CommandClient, id_: str) -> View | None:
+def private_query(*, with_private: bool) -> Json:
+    """Return the query that asks for private fields, if they are wanted."""
+    return {"private": True} if with_private else {}
+
+
+def without_secrets(view: View) -> View:
+    """Mask the secrets in a run's values, as the console does."""
+    return replace(
+        view,
+        input=masked(view.input),
+        summary=replace(view.summary, result=masked(view.summary.result)),
+        journal=[replace(each, value=masked(each.value)) for each in view.journal],
+        incidents=[replace(each, value=masked(each.value)) for each in view.incidents],
+    )
+
+
+def find(client: CommandClient, id_: str, *, with_private: bool = False) -> View | None:
     """Return a run with its journal, or None if there is no such run."""
     if not id_.strip(".") or ("/" in id_ and ":" not in id_) or not id_.isprintable():
         return None
     try:
-        return msgspec.convert(client.get(_path(id_), json_of(View)), View)
+        view = msgspec.convert(
+            client.get(_path(id_), json_of(View), **private_query(with_private=with_private)), View
+        )
     except Refusal as refusal:
         if refusal.problem.get("status") != HTTPStatus.NOT_FOUND:
             raise
         return None
+    return view if with_private else without_secrets(view)
 
 
 def show(view: View, find_job: Callable[[str], Json | None], *, as_json: bool) -> None:

@@ -15,7 +15,7 @@ from urllib.parse import quote
 import click
 import msgspec
 
-from ropewalk.cli.background.workflow_runs import state_filter
+from ropewalk.cli.background.workflow_runs import private_option, private_query, state_filter, without_secrets
 from ropewalk.cli.launch.serve import found_service
 from ropewalk.cli_toolkit.app_option import add_app_option, target_options
 from ropewalk.cli_toolkit.client import (
@@ -38,7 +38,7 @@ from ropewalk.cli_toolkit.options import actor_options, samples_option, signed
 from ropewalk.cli_toolkit.run_commands import Runs, Summary, text_of, value_of
 from ropewalk.cli_toolkit.tables import moment, print_rows, print_table
 from ropewalk.cli_toolkit.terminal import say
-from ropewalk.console.masking import masked_text
+from ropewalk.console.masking import masked, masked_text
 from ropewalk.coordination.workflows.messages import JournalPage, Listed, ListedIncident, View, function_of, stored_id
 from ropewalk.coordination.workflows.misfits import misfit_of, replay_warnings
 from ropewalk.coordination.workflows.replay import missing, workflow_of
@@ -98,10 +98,14 @@ def list_(
 @workflow.command()
 @click.argument("id_", metavar="ID")
 @click.option("--number", type=click.IntRange(1), help="Show this earlier run, which has continued as new.")
+@private_option
 @with_client
-def show(client: CommandClient, *, id_: str, number: int | None, as_json: bool) -> None:
+def show(client: CommandClient, *, id_: str, number: int | None, with_private: bool, as_json: bool) -> None:
     """Show a run's journal, and what it waits for."""
-    view = client.get(_WORKFLOWS.at(id_), json_of(View), **({"number": number} if number else {}))
+    query = private_query(with_private=with_private) | ({"number": number} if number else {})
+    view = client.get(_WORKFLOWS.at(id_), json_of(View), **query)
+    if not with_private:
+        view = msgspec.json.decode(msgspec.json.encode(without_secrets(msgspec.convert(view, View))))
     if as_json:
         print_json(view)
         return
@@ -135,13 +139,18 @@ def show(client: CommandClient, *, id_: str, number: int | None, as_json: bool) 
 
 
 @workflow.command()
+@private_option
 @with_client
-def incidents(client: CommandClient, *, as_json: bool) -> None:
+def incidents(client: CommandClient, *, with_private: bool, as_json: bool) -> None:
     """List dropped answers, and steps whose effect is in doubt.
 
     Each may stand for a payment that no run has dealt with. They stay until you discard them.
     """
-    rows = list(client.items("/workflow-incidents", json_of(ListedIncident)))
+    rows = list(
+        client.items("/workflow-incidents", json_of(ListedIncident), **private_query(with_private=with_private))
+    )
+    if not with_private:
+        rows = [row | {"value": masked(row["value"])} for row in rows]
     print_rows(_INCIDENT_TITLES, rows, as_json=as_json, shown=_shown)
 
 

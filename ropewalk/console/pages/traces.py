@@ -12,11 +12,12 @@ from msgspec.structs import replace
 from ropewalk.console.formatting import DASH, clock, pluralize
 from ropewalk.console.layout import Section, Shown, heading, table
 from ropewalk.console.markup import Child, Markup, el, joined, link
-from ropewalk.console.masking import HIDDEN, masked_text
+from ropewalk.console.masking import masked_text
 from ropewalk.console.pages.request import Asked, Desk
 from ropewalk.console.tracing import HERE, StepOf
 from ropewalk.coordination.jobs.client import SUFFIX as JOBS
 from ropewalk.coordination.jobs.owners import WORKFLOW_QUEUES
+from ropewalk.coordination.private_fields import HIDDEN
 from ropewalk.coordination.sagas.client import SUFFIX
 from ropewalk.coordination.workflows.client import SUFFIX as WORKFLOWS
 from ropewalk.http.problems import not_found

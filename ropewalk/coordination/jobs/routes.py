@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from datetime import datetime
 from functools import partial
 from http import HTTPStatus
-from typing import Annotated, Any, Final, Literal, cast
+from typing import Annotated, Any, Final, Literal, TypeVar, cast
 from zoneinfo import ZoneInfo
 
 import msgspec
@@ -23,6 +23,7 @@ from ropewalk.coordination.jobs.machine import JobMachine
 from ropewalk.coordination.jobs.messages import Changed, Enqueued, JobState, JobSummary, QueueView, ScheduleView
 from ropewalk.coordination.jobs.owners import OWNED_IDS, TASK_QUEUES, WORKFLOW_QUEUES, Owner, hidden_queues, owner_of
 from ropewalk.coordination.jobs.schedules import SCHEDULES, next_due_ns
+from ropewalk.coordination.private_fields import HIDDEN, PRIVATE_MEANING, private_names, without_private
 from ropewalk.core.machine import NO_ID
 from ropewalk.core.old_marks import without_type_stamp
 from ropewalk.core.partitioning import log_name
@@ -40,6 +41,7 @@ from ropewalk.runtime.split_preflight import check_headroom
 CHANGED_MAX: Final = 200
 """Maximum number of jobs that one request retries or cancels. So many of the longest ids fit one command."""
 
+_Job = TypeVar("_Job", bound=JobSummary)
 _Name = Annotated[str, msgspec.Meta(min_length=1, max_length=limits.QUEUE_NAME_CHARS_MAX)]
 _Id = Annotated[str, msgspec.Meta(min_length=1, max_length=limits.JOB_ID_CHARS_MAX)]
 _Cursor = Annotated[str, msgspec.Meta(pattern=r"^[0-9]{0,18}$")]
@@ -57,6 +59,7 @@ class JobFilter(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     after: _Cursor = ""
     limit: Annotated[int, msgspec.Meta(ge=1, le=limits.JOBS_AT_ONCE_MAX)] = 100
     retrying: bool = False
+    private: bool = False
 
 
 class JobList(msgspec.Struct, frozen=True):
@@ -70,6 +73,12 @@ class JobId(msgspec.Struct, frozen=True):
     """The id of a job."""
 
     id: _Id
+
+
+class JobChoice(JobId, frozen=True):
+    """Selects a job."""
+
+    private: bool = False
 
 
 class JobDetails(JobSummary, frozen=True, kw_only=True):
@@ -116,10 +125,9 @@ class QueueOrSchedule(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class JobQueues(msgspec.Struct, frozen=True):
-    """All queues, by name, and the names of the `private` fields that their jobs may have."""
+    """All queues, by name."""
 
     items: Sequence[QueueView]
-    private: Sequence[str] = ()
 
 
 class QueueSplit(msgspec.Struct, frozen=True):
@@ -175,14 +183,24 @@ async def _list(node: Node, asked: JobFilter, terms: CallOptions) -> JobList:
     )
     query = replace(query, before=int(asked.after)) if asked.after else query
     page: messages.JobPage = await read(node, query, messages.JobPage, deadline_s=terms.left_s)
-    return JobList(page.items, None if page.next is None else str(page.next))
+    items = page.items if asked.private or not private_names(node) else [*map(_without_per, page.items)]
+    return JobList(items, None if page.next is None else str(page.next))
 
 
-async def _show(node: Node, asked: JobId, terms: CallOptions) -> JobDetails:
+async def _show(node: Node, asked: JobChoice, terms: CallOptions) -> JobDetails:
     job = await read(node, messages.GetJob(asked.id), messages.JobView | None, deadline_s=terms.left_s)
     if job is None:
         raise not_found(f"There is no job {asked.id!r}. It may have ended long ago.")
-    return job_details(job)
+    details, private = job_details(job), private_names(node)
+    if asked.private or not private:
+        return details
+    arguments, result = (without_private(each, private) for each in (details.arguments, details.result))
+    return replace(_without_per(details), arguments=arguments, result=result)
+
+
+def _without_per(job: _Job) -> _Job:
+    """Mask a job's `per`, which is the value of an argument that may be private."""
+    return replace(job, per=HIDDEN) if job.per else job
 
 
 async def retry_jobs(node: Node, asked: JobSelection, terms: CallOptions) -> JobsChanged:
@@ -238,8 +256,7 @@ async def _owner(node: Node, id_: str, terms: CallOptions, *, is_retry: bool) ->
 
 async def _queues(node: Node, _: NoFields, terms: CallOptions) -> JobQueues:
     query = messages.ListQueues(node.replicas[0].clock_ns())
-    queues = await read(node, query, list[QueueView], deadline_s=terms.left_s)
-    return JobQueues(queues, sorted(node.service.private))
+    return JobQueues(await read(node, query, list[QueueView], deadline_s=terms.left_s))
 
 
 async def _queue(node: Node, name: str, terms: CallOptions) -> QueueView:
@@ -382,6 +399,7 @@ ROUTER: Final = Router(
     group="jobs",
     meanings={
         "id": "The job's id.",
+        "private": PRIVATE_MEANING,
         "queue": "Only the jobs of this queue.",
         "state": "Only the jobs in this state.",
         "retrying": "Only the jobs that have failed, and will try again.",

@@ -36,6 +36,7 @@ from ropewalk.coordination.workflows.signal_queues import signal_of
 from ropewalk.coordination.workflows.state import Entry, QueuedRun, Run, Value, What, queued_names
 from ropewalk.core.codec import encode_value
 from ropewalk.core.keyed import Applied
+from ropewalk.core.sealed_values import are_same_values
 
 
 def apply_answer(state: Mapping[str, Value], command: Answer, now_ns: int, version: int) -> Applied[Value]:
@@ -56,7 +57,7 @@ def apply_answer(state: Mapping[str, Value], command: Answer, now_ns: int, versi
     carried = backlog.oldest(state, id_, run, name)
     first = None if name in queued else carried or find_entry(state, id_, run, What.ANSWERED, name)
     if first is not None:
-        if (first.what, first.value, first.who) == (What.ANSWERED, value, command.who):
+        if (first.what, first.who) == (What.ANSWERED, command.who) and are_same_values(first.value, value):
             return Applied(summary_of(id_, run))
         by = f" by {first.who}" if first.who else ""
         ended = f"was already answered{by}" if first.what is What.ANSWERED else "got no answer in time"

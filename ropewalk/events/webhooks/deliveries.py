@@ -73,6 +73,7 @@ from ropewalk.observability.metrics import WebhookMetrics
 from ropewalk.observability.traces import answered, below, calling, told_headers
 from ropewalk.runtime.derived_feeds import POLL_MIN_S, DerivedFeed
 from ropewalk.runtime.event_feeds import (
+    EVENT_SEALING,
     for_each_partition,
     is_interleaved,
     predecessors_of,
@@ -83,6 +84,7 @@ from ropewalk.runtime.event_readers import COMMIT_EVERY_S
 from ropewalk.runtime.guarded_clock import guarded
 from ropewalk.runtime.handles import ServiceHandle
 from ropewalk.runtime.monotonic_clock import SteadyClock
+from ropewalk.runtime.service import Service
 
 LOG = logging.getLogger("ropewalk")
 
@@ -225,7 +227,7 @@ class _Job(NamedTuple):
     """A message to send.
 
     `attempts` includes this one. It is new if it has a `window`, and otherwise a retry. `is_early` means that it is
-    sent before it is due. `trace` holds the headers of the span that caused the event.
+    sent before it is due. `trace` holds the headers of the span that caused the event. `stamp` is the event's.
     """
 
     event_id: str
@@ -237,6 +239,7 @@ class _Job(NamedTuple):
     number: int = 0
     is_early: bool = False
     trace: Mapping[str, str] = UNTRACED
+    stamp: bytes = b""
 
 
 class Deliveries:
@@ -258,6 +261,8 @@ class Deliveries:
         self._endpoint = state.endpoint
         self._keys = [secret_key(secret) for secret in state.endpoint.secrets]
         self._followed = followed
+        service = getattr(followed, "service", None)
+        self._sealing = EVENT_SEALING.of(service) if isinstance(service, Service) else EVENT_SEALING.default
         self._followed_kinds = followed_kinds(followed, state)
         self._own = own
         self._outside = outside
@@ -414,7 +419,14 @@ class Deliveries:
         else:
             body = cloud_event(origin, kind=event.kind, subject=event.subject, data=event.data, trace=trace)
         job = _Job(
-            origin.event_id, event.kind, event.subject, body, window=window, number=numbered.number, trace=trace
+            origin.event_id,
+            event.kind,
+            event.subject,
+            body,
+            window=window,
+            number=numbered.number,
+            trace=trace,
+            stamp=event.stamp,
         )
         await self._jobs.put(job)
 
@@ -468,15 +480,16 @@ class Deliveries:
         if message is None:
             # The endpoint was removed, and this is stopped at once.
             return
+        body = self._sealing.opened(message.body)
         job = _Job(
             letter.event_id,
             letter.kind,
             letter.subject,
-            message.body,
+            body,
             letter.attempts + 1,
             is_early=is_early,
             # A plain body is the event's own data, which has no attributes of a CloudEvent.
-            trace=UNTRACED if self._endpoint.is_plain else trace_in(message.body),
+            trace=UNTRACED if self._endpoint.is_plain else trace_in(body),
         )
         await self._jobs.put(job)
 
@@ -556,7 +569,7 @@ class Deliveries:
             why=answer.reason[:LABEL_CHARACTERS_MAX],
             jitter_percent=self._outside.draw(JITTER_PERCENT + 1),
             retry_after_s=retry_after_s,
-            body=job.body if job.attempts == 1 else b"",
+            body=self._sealing.sealed(job.body, job.stamp) if job.attempts == 1 else b"",
             is_early=job.is_early and answer.status != HTTPStatus.GONE,
         )
 

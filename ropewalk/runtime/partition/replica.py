@@ -25,6 +25,7 @@ from ropewalk.core.limits import EVENTS_READ_MAX
 from ropewalk.core.machine import Failure, Machine, MultiSite, Outcome, Saved, Step
 from ropewalk.core.partition import Partition
 from ropewalk.core.partitioning import PartitionId
+from ropewalk.core.sealed_values import is_sealed_value
 from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import Damaged, NotAccepted, NotDeterministic, Rejected, RopewalkError
 from ropewalk.host.tasks import fail_future
@@ -297,7 +298,15 @@ class Replica:
     def events(self, after: int, *, limit: int = EVENTS_READ_MAX) -> list[NumberedEvent]:
         """Return the events after number `after`. Raises Rejected if they are no longer retained."""
         limit = min(limit, EVENTS_READ_MAX, max(0, self.listeners.told - after))
-        return self.partition.feed.behind(after, limit=limit)
+        events, machine = self.partition.feed.behind(after, limit=limit), self.partition.evaluating
+        if machine is None:
+            return events
+        return [
+            NumberedEvent(each.number, each.time_ns, machine.opened_event(each.event))
+            if is_sealed_value(each.event.data)
+            else each
+            for each in events
+        ]
 
     def token(self, position: Position) -> VectorClock:
         """Return the consistency token for a position, including other sites' positions."""

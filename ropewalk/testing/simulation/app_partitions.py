@@ -20,6 +20,7 @@ from typing import Final, cast
 import msgspec
 
 from ropewalk.app.application import App
+from ropewalk.app.callables.sealed_events import opened_event
 from ropewalk.app.database import messages
 from ropewalk.app.database.limits import CRASHES_MAX
 from ropewalk.app.database.messages import Call, Results
@@ -355,4 +356,4 @@ _REVOCATION: Final = msgspec.msgpack.encode(Revocation(derived_key(1, b""), b"")
 
 
 def _without_stamps(events: Sequence[Event]) -> list[Event]:
-    return [Event(each.kind, each.subject, each.data) for each in events]
+    return [Event(each.kind, each.subject, opened_event(each, ()).data) for each in events]

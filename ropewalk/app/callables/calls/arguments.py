@@ -42,7 +42,7 @@ from ropewalk.app.database.evolution.stamps import AppCode, Declared, Stamp
 from ropewalk.app.database.limits import NESTING_MAX
 from ropewalk.app.database.rows.codec import TAG_BYTES
 from ropewalk.app.database.rows.codecs import CONSTANT_FACTORIES, INVALID, Codec, is_invalid_model, reason_of, to_json
-from ropewalk.app.database.rows.encodings import encoded_field_in
+from ropewalk.app.database.rows.encodings import EncodingError, encoding_classes
 from ropewalk.app.database.rows.forms import (
     INTEGER_LENGTH_MAX,
     check_limits,
@@ -53,6 +53,7 @@ from ropewalk.app.database.rows.forms import (
 )
 from ropewalk.app.database.rows.layouts import NO_DEFAULT, DeclaredField, default_json, layout_of, rewritten
 from ropewalk.app.database.rows.origins import all_rows, marks_of
+from ropewalk.app.database.rows.sealed_values import sealed_json
 from ropewalk.app.database.rows.stored import is_stored_row
 from ropewalk.app.database.store.keys import field_names
 from ropewalk.app.errors import AppUsageError, Refuse
@@ -346,7 +347,7 @@ class Arguments:
             return json
         given, values = self._members(json), self.decode(json)
         validated = self._members(bytes(given.pop(VALIDATED, b"{}")))
-        if not (secret := sorted(name for name in given.keys() & names if encoded_field_in(values[name]))):
+        if not (secret := sorted(name for name in given.keys() & names if encoding_classes(values[name]))):
             return json
         for name in secret:
             data = decode_exactly(bytes(given[name]))
@@ -379,6 +380,15 @@ class Arguments:
             value = self._codecs[name].exact.load_exact(bytes(raw))
             given[name] = Raw(_without_unset(bytes(given[name]), value, also_derived=True))
         return _SORTED.encode(given)
+
+    def for_outbox(self, sent: bytes, json: bytes) -> bytes:
+        """Return `for_server`'s form of an object, sealed as a whole if it has an `Encoded` field."""
+        if not (self._with_encodings or self._with_any):
+            return sent
+        try:
+            return sealed_json(sent, encoding_classes([*self.decode(json).values()]))
+        except EncodingError as error:
+            raise self._invalid(f"{error}.") from error
 
     def with_all_fields(self, json: bytes) -> bytes:
         """Return an object as Python callers sent it in 0.3.0, with the unset fields of its models."""

@@ -13,14 +13,19 @@ import msgspec
 from ropewalk.app.callables.calls.contracts import HandlerContract, listed_in
 from ropewalk.app.callables.calls.event_fields import HandlerField, declared_fields, is_absent, lacking_type
 from ropewalk.app.callables.calls.functions import Command
+from ropewalk.app.callables.json_types import with_types
+from ropewalk.app.callables.sealed_events import sealed_copy
 from ropewalk.app.database.evolution import old_stamps
 from ropewalk.app.database.evolution.chain import Unconvertible
 from ropewalk.app.database.evolution.conversion import EVENT, Loader, convert
+from ropewalk.app.database.evolution.labels import VALIDATED
 from ropewalk.app.database.evolution.missed_changes import Deploy
-from ropewalk.app.database.evolution.stamps import AppCode, AppStamp, Declared, Stamp, decoded
+from ropewalk.app.database.evolution.stamps import TOO_MANY_TYPES, AppCode, AppStamp, Declared, Stamp, decoded
 from ropewalk.app.database.key_placement.routing import hinted_rule
 from ropewalk.app.database.messages import Call
 from ropewalk.app.database.rows.codecs import to_json
+from ropewalk.app.database.rows.encodings import EncodingError
+from ropewalk.app.database.rows.sealed_values import opened_json
 from ropewalk.app.database.transactions.inbox import InboxEntry
 from ropewalk.app.database.transactions.queue import moment_of
 from ropewalk.app.database.transactions.seeds import time_of, with_time
@@ -29,10 +34,12 @@ from ropewalk.app.errors import AppUsageError, line_of
 from ropewalk.core.codec import checksum
 from ropewalk.core.event_fields import ReadField
 from ropewalk.core.old_marks import has_argument_marks
+from ropewalk.core.sealed_values import SEALED_MEMBER
 from ropewalk.core.signatures import signature_of
 from ropewalk.events.messages import ReceivedEvent
 
 _ATTRIBUTES: Final = ("kind", "time", "trace")
+_SEALED: Final = SEALED_MEMBER.encode()
 _UNKNOWN: Final = Stamp()
 _MEMBERS: Final = msgspec.json.Decoder(dict[str, msgspec.Raw])
 
@@ -126,12 +133,21 @@ def message_for(
     attributes = zip(_ATTRIBUTES, (event.kind, moment_of(event.time_ns), trace), strict=True)
     values: dict[str, object] = {name: value for name, value in attributes if name in handler.attributes}
     values |= zip(positional, (event.subject, event.data), strict=False)
+    if len(positional) > 1:
+        classes = code.derived[_encoding_classes_of, code, command]
+        values[positional[1]] = msgspec.Raw(sealed_copy(to_json(event.data), stamp, classes))
     if rule.kind == "int":
         with suppress(ValueError):
             values[positional[0]] = int(event.subject)
     arguments = to_json(values)
     seed = with_time(seed or checksum(to_json((event.log, event.number, event.time_ns))), event.time_ns)
     return InboxEntry(command, msgspec.Raw(arguments), rule.key_of(arguments), seed=seed, stamp=stamp).encoded()
+
+
+def _encoding_classes_of(code: Subscriber, command: str) -> list[type]:
+    """Return the classes with `Encoded` fields in which a handler takes its events."""
+    handlers = [each for each in code.handlers.values() if each.name == command]
+    return [cls for each in handlers[:1] for codec in each.codecs.values() for cls in codec.encoding_classes]
 
 
 @lru_cache(1_024)
@@ -185,6 +201,7 @@ def converted_event(
 ) -> bytes:
     """Return a handler's arguments after the migrations of their event's source. Raises Unconvertible."""
     stamp: bytes | Stamp = call.stamp or unstamped
+    call = _opened(code, handler, call)
     source = code.app_named(decoded(call.stamp).source) if call.stamp else code.source_of(handler.name)
     if (reader := event_reader(handler)) is None or (source is None and not call.stamp):
         return call.arguments
@@ -203,6 +220,30 @@ def converted_event(
     )
 
 
+def _opened(code: Subscriber, handler: Command[Any, Any], call: Call) -> Call:
+    """Return a handler's call with its event in the clear. Raises Unconvertible."""
+    if _SEALED not in call.arguments or (reader := event_reader(handler)) is None:
+        return call
+    try:
+        data = msgspec.Raw(opened_json(reader.data_in(call.arguments), code.encodings))
+    except EncodingError as error:
+        raise Unconvertible(f"The event can't be read. {error}.") from error
+    return msgspec.structs.replace(
+        call, arguments=to_json(_MEMBERS.decode(call.arguments) | {reader.parameter: data})
+    )
+
+
+def _with_event_types(handler: Command[Any, Any], arguments: bytes, stamp: bytes) -> bytes:
+    """Return a handler's arguments with the types that its event has had inside `Any`. Raises Unconvertible."""
+    reader, types = event_reader(handler), decoded(stamp).types
+    if not types or reader is None or not (codec := handler.codecs[reader.parameter]).has_any:
+        return arguments
+    if types == TOO_MANY_TYPES:
+        raise Unconvertible("The event has too many different types. Take it in a type without Any.")
+    value = with_types(handler.arguments.decode(arguments)[reader.parameter], codec.exact.forms[0], types)
+    return to_json(_MEMBERS.decode(arguments) | {VALIDATED: {reader.parameter: msgspec.Raw(codec.exact.dump(value))}})
+
+
 def run_handler(
     code: Subscriber, handler: Command[Any, Any], call: Call, arrived_ns: int, transaction: Transaction, *_: object
 ) -> bytes:
@@ -215,6 +256,8 @@ def run_handler(
         json = converted_event(code, handler, call, unstamped)
         if call.stamp and (unwritten := code.derived[_unwritten_fields, code, handler, call.stamp]):
             _refuse_defaults(handler, unwritten, json, decoded(call.stamp).source)
+        if call.stamp:
+            json = _with_event_types(handler, json, call.stamp)
     except Unconvertible as error:
         raise handler.unreadable(error) from error
     return handler.run(transaction, json, True)

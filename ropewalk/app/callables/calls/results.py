@@ -27,7 +27,7 @@ from ropewalk.app.database.evolution.stamps import AppCode, Declared, Stamp, dec
 from ropewalk.app.database.evolution.untyped_replies import ReplyPrefixes
 from ropewalk.app.database.rows.codec import MARK, TAG_BYTES, RowCodec
 from ropewalk.app.database.rows.codecs import INVALID, Codec
-from ropewalk.app.database.rows.encodings import Encoded, encoded_field_in, encodings_of
+from ropewalk.app.database.rows.encodings import Encoded, encoding_classes, encodings_of
 from ropewalk.app.database.rows.forms import NATIVE, TAG, VALUE, differences, has_named_zone, same
 from ropewalk.app.database.rows.layouts import layout_of, rewritten
 from ropewalk.app.database.rows.origins import all_rows
@@ -136,10 +136,10 @@ class ResultCodec:
     def _sealed(self, json: bytes, result: object) -> bytes:
         """Return a result in the form of a stored row, if it has an `Encoded` field."""
         # Only the function's own result still has the classes inside `Any`.
-        value = result if self.codec.has_any and encoded_field_in(result) else None
+        value = result if self.codec.has_any and encoding_classes(result) else None
         if value is None and self.codec.encodings:
             value = self.decode_whole(json)
-        return self.codec.exact.dump_stored(value) if encoded_field_in(value) else json
+        return self.codec.exact.dump_stored(value) if encoding_classes(value) else json
 
     def of_reply(self, json: bytes) -> Stamped:
         """Return the result of a command or query as that of a step."""

@@ -16,8 +16,9 @@ from ropewalk.console.formatting import DASH, number
 from ropewalk.console.layout import table
 from ropewalk.console.limits import ROWS_PAGE
 from ropewalk.console.markup import Child, Markup, el, joined
-from ropewalk.console.masking import HIDDEN, is_secret, masked_text
+from ropewalk.console.masking import is_secret, masked_text
 from ropewalk.console.pages.request import Asked, Desk
+from ropewalk.coordination.private_fields import HIDDEN
 from ropewalk.core.partitioning import count_of
 
 

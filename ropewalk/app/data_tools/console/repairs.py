@@ -28,8 +28,9 @@ from ropewalk.console.actions import Act, Doing, Fields, confirmation, perform, 
 from ropewalk.console.layout import Shown
 from ropewalk.console.machine import NOT_SIGNED_IN
 from ropewalk.console.markup import Child, el, link
-from ropewalk.console.masking import HIDDEN, masked_text
+from ropewalk.console.masking import masked_text
 from ropewalk.console.pages.request import Asked, Desk, refusal_notice
+from ropewalk.coordination.private_fields import HIDDEN
 from ropewalk.errors import OutcomeUnknown, Rejected
 from ropewalk.host.suspendable import run_suspendable
 from ropewalk.http.problems import Problem, not_found

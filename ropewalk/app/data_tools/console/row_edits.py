@@ -9,7 +9,8 @@ from typing import Any
 import msgspec
 
 from ropewalk.app.database.rows.forms import VALUE, contents, tag_of, tagged, untagged, without_tags
-from ropewalk.console.masking import HIDDEN, TEXT_CHARS_MAX
+from ropewalk.console.masking import TEXT_CHARS_MAX
+from ropewalk.coordination.private_fields import HIDDEN
 
 
 def unmasked(edited: Any, shown: Any, stored: Any, path: str = "") -> Any:

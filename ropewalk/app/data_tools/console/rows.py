@@ -26,10 +26,11 @@ from ropewalk.console.formatting import DASH, lasting
 from ropewalk.console.layout import Section, Shown, heading, table
 from ropewalk.console.limits import ROWS_PAGE
 from ropewalk.console.markup import Child, Markup, el, joined, link
-from ropewalk.console.masking import HIDDEN, masked
+from ropewalk.console.masking import masked
 from ropewalk.console.messages import Role
 from ropewalk.console.pages.request import Asked, Desk, ask_link
 from ropewalk.console.pages.search_results import Found, results_table
+from ropewalk.coordination.private_fields import HIDDEN
 from ropewalk.errors import NotAccepted
 from ropewalk.http.problems import not_found
 from ropewalk.runtime.node import Node

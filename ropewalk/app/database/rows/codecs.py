@@ -152,7 +152,10 @@ class Codec:
         self._has_times = any(each.cls is time for each in forms)
         self.has_any = any(isinstance(each, AnyForm) for each in forms)
         self.is_ambiguous = any(map(_is_ambiguous, forms))
-        self.encodings = encodings_of(each.cls for each in forms if isinstance(each, RecordForm))
+        self.encoding_classes = [
+            each.cls for each in forms if isinstance(each, RecordForm) and encodings_of([each.cls])
+        ]
+        self.encodings = encodings_of(self.encoding_classes)
         """The encodings that the fields of its classes declare."""
 
     @cached_property

@@ -163,13 +163,15 @@ def encodings_of(classes: Iterable[type]) -> list[Encoded]:
     return [each for at, each in enumerate(declared) if vars(each) not in map(vars, declared[:at])]
 
 
-def encoded_field_in(value: object) -> str:
-    """Name a field of any object in a value that must not be stored in plain text, or return no text."""
-    for row in all_rows(value):
-        for name, encoding in _by_field(type(row)).items():
-            if encoding.encode is not None and getattr(row, name, None) is not None:
-                return f"`{name}` of {type(row).__name__}"
-    return ""
+def encoding_classes(value: object) -> list[type]:
+    """Return the classes of the objects in a value that have a field which must not be stored in plain text."""
+    classes = {
+        type(row): None
+        for row in all_rows(value)
+        for name, encoding in _by_field(type(row)).items()
+        if encoding.encode is not None and getattr(row, name, None) is not None
+    }
+    return [*classes]
 
 
 def _find_encodings(cls: type) -> dict[str, Encoded]:

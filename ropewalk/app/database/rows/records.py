@@ -504,9 +504,7 @@ class AnyForm(Form):
         data = self._form(cls).encode(value)
         if cls in (list, dict) or type(data) is cls:
             return data
-        if _BUILT_IN.get(name := cls.__name__) is not cls:
-            _WRITTEN[name := f"{stored_path(cls.__module__)}:{cls.__qualname__}"] = cls
-        return tagged(name, data)
+        return tagged(tag_of_class(cls), data)
 
     def decode(self, data: Any) -> Any:
         if type(data) not in (list, dict) or IS_LEGACY.get():
@@ -532,6 +530,13 @@ class AnyForm(Form):
                 is_foreign = not has_fields(cls) and cls not in _SCALARS and "pydantic" in sys.modules
                 self._forms[cls] = self._known.of(cls, is_foreign)
         return self._forms[cls]
+
+
+def tag_of_class(cls: type) -> str:
+    """Return the tag of a class's values in `Any`."""
+    if _BUILT_IN.get(name := cls.__name__) is not cls:
+        _WRITTEN[name := f"{stored_path(cls.__module__)}:{cls.__qualname__}"] = cls
+    return name
 
 
 def class_of_tag(tag: str) -> type | None:

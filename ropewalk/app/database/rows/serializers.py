@@ -4,15 +4,17 @@ A serializer hides a value, and doesn't only format it, if its output
 
     differs at each call, or
     has no trace of a probe text that takes the place of the value's text, or
-    for a value without text, has a block that looks random and is not the value in hexadecimal or Base64.
+    for a value without text, has a block that looks random and is not the value in hexadecimal or Base64, or
+    for a number or a text of digits, is one word that scrambles the order of other numbers.
 
-Not given:  recognizing a cipher that turns a number into a number, or into a short text. `Encoded` needs no test.
+Not given:  recognizing a cipher that keeps that order, as a unit's conversion does. `Encoded` needs no test.
 Checked by: tests/app/test_encoded.py
 """
 
 import re
 from base64 import b32encode, b64encode
-from collections.abc import Iterator, Mapping
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from enum import Enum
 from typing import Any, Final, get_args
@@ -23,6 +25,7 @@ from ropewalk.app.database.rows.classes import is_pydantic, parts
 from ropewalk.app.database.rows.forms import contents
 from ropewalk.app.database.rows.origins import Values, copied
 from ropewalk.app.database.rows.rules import Rules, parse_model
+from ropewalk.core.codec import checksum
 
 _PROBE: Final = "ropewalk7probe3text9of5a1field42"
 _BLOCK: Final = re.compile(r"[\w+/=-]{22,}", re.ASCII)
@@ -37,6 +40,11 @@ _RANDOM_RUNS_MIN: Final = 5
 
 _RECOGNIZABLE_MIN: Final = 8
 """A shorter text may be in a ciphertext by chance."""
+
+_WORD: Final = re.compile(r"[\w+/=-]+", re.ASCII)
+_SAMPLES: Final = 8
+_UNIT_LETTERS_MAX: Final = 5
+"""A format such as `1d2h30m` has few different letters."""
 
 
 class Serializers:
@@ -60,6 +68,7 @@ class Serializers:
             or (name in rules.serialized and (name in named or any(map(_is_user_code, parts(hint, [])))))
             if not any(is_pydantic(getattr(each, "encoder", None)) for each in parts(hint, []))
         }
+        self._scrambling: dict[tuple[str, type, int], bool] = {}
         self.paired = serialized if self.has_hooks else serialized & rules.custom
 
     def load(self, data: Any) -> Values:
@@ -125,6 +134,8 @@ class Serializers:
     def _hides(self, name: str, values: Values, data: Any) -> bool:
         if self.fields(values).get(name) != data:
             return True
+        if self._scrambles(name, values):
+            return True
         if count := _letters(_text_of(probe := with_probe(values[name]))).count(_PROBE):
             # A format may refuse the probe or cut it short. A cipher does neither.
             with suppress(Exception):
@@ -137,6 +148,37 @@ class Serializers:
             for block in _BLOCK.findall(_text_of(data))[:_BLOCKS_MAX]
             for letters in [_letters(block)]
         )
+
+    def _scrambles(self, name: str, values: Values) -> bool:
+        """Return True if a field's serializer turns numbers into unordered words that don't show them."""
+        value = values[name]
+        if type(value) is not int and not (type(value) is str and value.isdecimal() and len(value) < len(_PROBE)):
+            return False
+        # All numbers of a field have one verdict, so that its rows have one form.
+        if (key := (name, type(value), len(value) if type(value) is str else 4)) not in self._scrambling:
+            _, cls, digits = key
+            starts = [int.from_bytes(checksum(bytes([at]))) for at in range(_SAMPLES)]
+            numbers = sorted({(each + step) % 10**digits for each in starts for step in (0, 1, 2, 16, 256)})
+            samples = [cls(f"{each:0{digits}}") for each in numbers]
+            self._scrambling[key] = False
+            # A format may refuse a sample.
+            with suppress(Exception):
+                words = [str(self.fields(values | {name: each})[name]) for each in samples]
+                self._scrambling[key] = _are_scrambled(samples, words)
+        return self._scrambling[key]
+
+
+def _are_scrambled(samples: Sequence[int | str], words: Sequence[str]) -> bool:
+    """Return True if the words for ascending numbers are a cipher's."""
+    letters = {each for word in words for each in word.lower() if each.isalpha()}
+    if len({*words}) < len(words) or not all(map(_WORD.fullmatch, words)) or 0 < len(letters) <= _UNIT_LETTERS_MAX:
+        return False
+    if all(Counter(str(each)) <= Counter(word) for each, word in zip(samples, words, strict=True)):
+        return False
+    keys: list[list[Any]] = [[(len(each), case(each)) for each in words] for case in (str, str.swapcase)]
+    with suppress(ValueError):
+        keys.append([*map(int, words)])
+    return not any(each in (sorted(each), sorted(each, reverse=True)) for each in keys)
 
 
 def with_probe(value: Any) -> Any:

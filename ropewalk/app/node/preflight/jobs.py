@@ -12,6 +12,7 @@ import json
 import logging
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from itertools import chain, islice
 from typing import Any, Final, cast
 
@@ -26,6 +27,8 @@ from ropewalk.app.database.evolution.conversion import STEP, convert
 from ropewalk.app.database.evolution.missed_changes import Deploy, forgotten_names
 from ropewalk.app.database.evolution.stamps import decoded, undeclared
 from ropewalk.app.database.rows.codecs import INVALID, reason_of, to_json
+from ropewalk.app.database.rows.encodings import EncodingError
+from ropewalk.app.database.rows.sealed_values import opened_json
 from ropewalk.app.database.store.schema import TableSchema
 from ropewalk.app.database.transactions.relays import relayed
 from ropewalk.app.state_machine.deploys.progress import with_progress
@@ -280,7 +283,9 @@ def _entry_problem(code: Registry, entry: Entry, changed: Mapping[str, TableSche
             code.functions[stamp.source].results.read_recorded(as_json(entry.value), entry.value_stamp, deploy)
         elif entry.value_stamp:
             # Only a replay knows the type that reads it.
-            convert(as_json(entry.value), entry.value_stamp, undeclared(code), STEP, deploy=deploy)
+            json = as_json(entry.value)
+            with suppress(EncodingError):
+                convert(opened_json(json, code.encodings), entry.value_stamp, undeclared(code), STEP, deploy=deploy)
         elif entry.what is What.ANSWERED:
             old_stamps.check_answer(entry.digest, code, deploy.schema)
     except INVALID as error:

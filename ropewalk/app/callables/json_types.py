@@ -1,4 +1,4 @@
-"""The types in a signal that its JSON doesn't show. Its stamp has them, and a wait restores them inside `Any`.
+"""The types in a signal or an event that its JSON doesn't show. Its stamp has them, and a reader gets them in `Any`.
 
     Decimal("12")                       "Decimal"
     [date(…), date(…)]                  ["each", "list", "date"]
