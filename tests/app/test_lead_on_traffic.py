@@ -19,6 +19,7 @@ from ropewalk.errors import NotAccepted
 from ropewalk.net.resilience.admission import DEFAULT_PRIORITY
 from ropewalk.observability.rpc_metrics import RPC_COUNTS
 from ropewalk.runtime.cluster import Placement
+from ropewalk.runtime.cluster.promotion import BUSY_PERIOD_S, ROLLBACK_PERIODS
 from ropewalk.runtime.cluster.rollout import RESUME_AFTER_S
 from ropewalk.runtime.leader_proxy import LeaderProxy
 from tests.app.test_overlapping_deploys import BALANCED_S, Instance, fleet, on_a_fleet
@@ -410,6 +411,47 @@ async def test_a_move_gives_the_lead_back_to_instances_that_still_run(fleet, cha
     assert await leaders(new, peer) == "A"
     await new.promote()
     assert await leaders(peer) == "B"
+
+
+async def keep_calling(*instances, periods=ROLLBACK_PERIODS + 3):
+    """Return the releases that have run commands through these instances, in their order."""
+    names = []
+    for number in range(periods):
+        names += [await call(each, "who", id=number) for each in instances]
+        await seconds_pass(BUSY_PERIOD_S + 0.1)
+    return "".join(name for name, _ in groupby(names))
+
+
+@pytest.mark.parametrize(("count", "change"), [(1, ""), (2, "field"), (1, "together")])
+@on_a_fleet
+async def test_the_lead_follows_the_traffic_back_and_forth_and_back_again_more_slowly(fleet, count, change):
+    old = [await start(fleet, "A", change * (change == "together")) for _ in range(count)]
+    new = [await start(fleet, "B", change) for _ in range(count)]
+    await call(new[0], "sell")
+    assert await keep_calling(*old) == "BA"
+    await seconds_pass(BALANCED_S)
+    assert not any(each.leads for instance in new for each in instance.node.cluster.partitions.values())
+    assert (await call(old[-1], "sell"))["sold"] == 2
+    assert await leaders(new[-1]) == "B"
+    assert await keep_calling(old[0]) == "B"
+
+
+@on_a_fleet
+async def test_the_lead_stays_while_the_new_release_gets_any_traffic_or_an_operator_has_moved_it(fleet):
+    fleet.partitions = 1
+    old, new = await start(fleet, "A"), await start(fleet, "B")
+    assert await keep_calling(new, old) == "B"
+    await old.promote()
+    assert await keep_calling(new) == "A"
+
+
+@on_a_fleet
+async def test_traffic_does_not_move_the_lead_back_across_a_migration(fleet):
+    fleet.partitions = 1
+    old, new = await start(fleet, "A"), await start(fleet, "B", "rename", "command")
+    await call(new, "greet")
+    assert await keep_calling(old) == "B"
+    assert old.serves
 
 
 @on_a_fleet

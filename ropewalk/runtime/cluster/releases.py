@@ -11,6 +11,8 @@ With `lead_on_traffic`, a "schema" covers the code too, and these rules are adde
     a release claims the lead from older ones     all partitions go to it
     a release is newer than the leaders'          its nodes add all replicas, and resume outdated ones
     the leading release is gone                   the newest that has led takes over first
+    only a superseded release gets commands       it counts as the newest, and claims the lead
+    that release leads all partitions             the one that it has displaced counts as the newest again
 
 Each node applies them to its own view of the members. `ropewalk.runtime.cluster.rollout` does the I/O.
 
@@ -38,7 +40,10 @@ class AppRelease(msgspec.Struct, frozen=True):
 
     The rest is for a process that `leads_on_traffic`, whose `started_ns` is that of its whole release.
 
-    - `promoted_ns`: the release counts as started then, since an operator has moved the lead back to it.
+    - `promoted_ns`: the release counts as started then, since the lead was moved to it.
+    - `is_pinned`: an operator has moved the lead, so traffic doesn't move it back.
+    - `displaces`: the schema from which traffic has moved the lead back.
+    - `busy_periods`: a count that grows while commands arrive here during an overlap. None in release 0.9.0.
     - `is_claiming`: a call waits here until the release leads.
     - `has_led`: this process has seen its release lead.
     - `queues`: the queues whose jobs it runs.
@@ -54,6 +59,9 @@ class AppRelease(msgspec.Struct, frozen=True):
     is_claiming: bool = False
     has_led: bool = False
     queues: Sequence[str] = ()
+    is_pinned: bool = False
+    displaces: str = ""
+    busy_periods: int | None = None
 
     @property
     def precedence(self) -> int:
@@ -179,9 +187,30 @@ class Releases:
         return max(map(self._since_ns, self._leading), default=0)
 
     @property
-    def promoted_ns(self) -> int:
-        """The latest `promoted_ns` in this process's release."""
-        return max(each.promoted_ns for each in self._releases_with(self.schema))
+    def last_promoted(self) -> AppRelease:
+        """The report with the latest `promoted_ns` in this process's release."""
+        return self._last_promoted(self.schema)
+
+    @property
+    def newest_leading(self) -> str:
+        """The schema of the newest release that leads a partition, or an empty text."""
+        return max(self._leading, key=self._since_ns, default="")
+
+    @property
+    def newer_traffic(self) -> Mapping[str, int] | None:
+        """The `busy_periods` of the newer releases' processes, or None if traffic can't take the lead from them."""
+        newer = {name: each for name, each in self._releases.items() if self._is_newer(each.schema)}
+        periods = {name: each.busy_periods for name, each in newer.items() if each.busy_periods is not None}
+        if not self.is_superseded or len(periods) < len(newer) or self._last_promoted(self.newest_leading).is_pinned:
+            return None
+        return periods
+
+    @property
+    def is_displaced(self) -> bool:
+        """True if traffic has moved the lead of all partitions from this process's release back to an earlier one."""
+        if len(self._leading) != 1 or self.leaderless or self._claiming - {self.schema}:
+            return False
+        return self._last_promoted(self.newest_leading).displaces == self.schema
 
     @property
     def is_leading(self) -> bool:
@@ -238,6 +267,9 @@ class Releases:
         leader = self._leader_of(log)
         programs = [each.programs[log] for each in self._peers if log in each.programs]
         return leader is not None and any(each.is_newer_than(leader.programs[log]) for each in programs)
+
+    def _last_promoted(self, schema: str) -> AppRelease:
+        return max(self._releases_with(schema), key=lambda each: each.promoted_ns)
 
     def _is_newer(self, schema: str) -> bool:
         return (self._since_ns(schema), schema) > (self.since_ns, self.schema)

@@ -20,6 +20,8 @@ from enum import IntEnum
 from math import inf
 from typing import Final
 
+from msgspec.structs import replace
+
 from ropewalk.core.attention import Finding
 from ropewalk.core.limits import LEADER_BUSY_MAX_S
 from ropewalk.core.partition import Partition
@@ -205,6 +207,8 @@ class Rollout:
         is_needed = has_other_code or is_waiting
         for each in self._handles():
             each.remote.gate = TrafficGate(each, self._forwarding, self.promotion) if is_needed else None
+        for replica in self._own_replicas:
+            replica.on_requests = self.promotion.note_requests if self.promotion and has_other_code else None
 
     def note_members(self) -> None:
         """Wake this rollout if another task's lookup has found a deploy, or may have found its end."""
@@ -273,6 +277,10 @@ class Rollout:
         promotion = self.promotion
         if promotion is None:
             return False
+        if promotion.has_traffic_alone(self._releases()):
+            await self._resume_now()
+            promotion.roll_back(self._releases())
+        promotion.wait_if_displaced(self._releases())
         await promotion.note(self._releases())
         if has_claimed:
             await promotion.take_lead(self._releases())
@@ -441,4 +449,5 @@ class Rollout:
     @property
     def _roles(self) -> object:
         """A value that changes when a local replica has news for the rules."""
-        return self.release, [(each.partition.term, each.leads, each.is_leaderless) for each in self._all_replicas]
+        release = replace(self.release, busy_periods=None)
+        return release, [(each.partition.term, each.leads, each.is_leaderless) for each in self._all_replicas]

@@ -5,7 +5,7 @@ It stamps the calls of processes without a replica, so that the leader converts 
     this node's release       a command                           a query
     may take the lead         waits until it leads                goes to the old leader, else as a command
     stays behind              goes to the old leader, else waits  the same
-    has lost the lead         goes to the leader                  goes to the leader
+    has lost the lead         is counted, and goes to the leader  goes to the leader
 
 Every entrance reaches a leader in another process through a `RemotePartition`, which has this gate only then.
 
@@ -40,6 +40,8 @@ class TrafficGate:
         """Have the right release write requests into one record."""
         ends_s = self._now_s() + deadline_s
         forwarding = self._forwarding
+        if self._promotion is not None:
+            self._promotion.note_requests(requests)
         calls = {at: call for at, each in enumerate(requests) if (call := forwarding.command(each.command))}
         if calls and (promotion := await self._waiting_promotion(ends_s)):
             if forwarding.stays_behind:
