@@ -26,7 +26,7 @@ from ropewalk.app.callables.registry import Registry
 from ropewalk.app.callables.streams import WRITE_PAUSE_S, AppendCall
 from ropewalk.app.database.messages import value_in
 from ropewalk.app.database.rows.codecs import INVALID, reason_of
-from ropewalk.app.database.rows.encodings import encoded_field_in
+from ropewalk.app.database.rows.encodings import encoding_classes
 from ropewalk.app.database.rows.origins import copy_of
 from ropewalk.app.database.store.keys import IMMUTABLE
 from ropewalk.app.errors import Refuse
@@ -121,9 +121,9 @@ class StreamWriter:
             mistake = f"{self._name} has yielded a value that doesn't fit its return annotation: {reason_of(error)}."
             raise FinalFailure(mistake) from error
         if type(value) not in IMMUTABLE:
-            if field := encoded_field_in(value):
+            if classes := encoding_classes(value):
                 raise FinalFailure(
-                    f"A stream is plain text, so {self._name} can't yield the `Encoded` field {field}."
+                    f"A stream is plain text, so {self._name} can't yield a {classes[0].__name__}'s `Encoded` field."
                 )
             value = copy_of(value)
         self._size += len(json) + 1
