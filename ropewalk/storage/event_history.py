@@ -88,7 +88,9 @@ class History:
         self.bytes_max = kept.bytes_max or EVENTS_BACKLOG_BYTES_MAX
         self._expired_ns = 0
         """The time up to which events were older than the period at the last `release`."""
-        self.load(None)
+        self.last = 0
+        """The number up to which no event needs to be added."""
+        self._set_parts([])
 
     def _set_parts(self, parts: list[_Part]) -> None:
         self._parts = parts

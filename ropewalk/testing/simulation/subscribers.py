@@ -17,8 +17,11 @@ from ropewalk.core.codec import encode_value
 from ropewalk.core.limits import EVENTS_READ_MAX
 from ropewalk.core.mailbox import EVENTS, Envelope
 from ropewalk.errors import NotAccepted
+from ropewalk.events import subscriptions
 from ropewalk.events.messages import ReceivedEvent
-from ropewalk.events.subscriptions import following
+from ropewalk.host.tasks import background_tasks
+from ropewalk.http.builtin_routes.event_routes import Feeds
+from ropewalk.http.clients.client import ServiceClient
 from ropewalk.net.transport import Transport
 from ropewalk.runtime.handles import FeedPage
 from ropewalk.runtime.node import Node
@@ -95,6 +98,13 @@ class _Reached:
         return leader
 
 
+class _Unedited(subscriptions.Subscription):
+    """A subscription whose name and options never change, so that it need not look up its position's name."""
+
+    async def check_source(self, client: ServiceClient, feeds: Feeds) -> None:
+        pass
+
+
 class Subscribers:
     """All subscribers of one simulation."""
 
@@ -145,7 +155,7 @@ class Subscribers:
 
     async def _follow(self, subscription: Subscription, ways: Transport, *, lives_s: float | None) -> None:
         own, of = (self._handle(service, ways) for service in (subscription.own, subscription.of))
-        async with following(own, of.name, at=of):
+        async with background_tasks(_Unedited(own, of.name, of).run()):
             await (asyncio.Event().wait() if lives_s is None else asyncio.sleep(lives_s))
 
     def _handle(self, service: Service, ways: Transport) -> Node:
