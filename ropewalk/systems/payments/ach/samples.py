@@ -306,13 +306,14 @@ def bulk_accounts(count: int) -> list[Account]:
     ]
 
 
-def bulk(entries: int, *, accounts: int = 10_000, time: str = "1015") -> File:
+def bulk(entries: int, *, accounts: int = 10_000, time: str = "1015", after: int = 0) -> File:
     """Build a file of `entries` PPD credits, paid round-robin to `accounts` accounts.
 
-    It is vectorized: a million entries take about a second. Files of one day differ by their creation `time`.
+    It is vectorized: a million entries take about a second. Files of one day differ by their creation `time`, and
+    a second one repeats no batch if it begins `after` the entries of the first.
     """
     batches = [
-        _bulk_batch(first, min(_BULK_BATCH_ENTRIES, entries - first), accounts=accounts)
+        _bulk_batch(after + first, min(_BULK_BATCH_ENTRIES, entries - first), accounts=accounts)
         for first in range(0, entries, _BULK_BATCH_ENTRIES)
     ]
     return assemble(_header(BULK, time), batches, is_adv=False)

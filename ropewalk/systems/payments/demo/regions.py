@@ -165,7 +165,7 @@ class _RegionalBank:
         await issue_card(self._bank, _HOLDER)
         for number in range(min(_FILES, self._entries)):
             share = len(range(number, self._entries, _FILES))
-            content = write(bulk(share, accounts=_RECEIVERS, time=f"10{number:02}"))
+            content = write(bulk(share, accounts=_RECEIVERS, time=f"10{number:02}", after=number * self._entries))
             reply = await self._bank.submit(content, on_part=lambda _: None)
             invariant(isinstance(reply, FileAccepted), "each ACH file is accepted", reply=reply)
         await self._bank.wait_reserved()
