@@ -157,7 +157,6 @@ def steps_app() -> tuple:
         attempts.append(name)
         yield name if len(attempts) > 1 else "nobody"
         if len(attempts) == 1:
-            await asyncio.sleep(0.01)
             raise RetryAfter(0)
 
     @app.workflow

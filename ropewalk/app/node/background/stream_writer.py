@@ -32,6 +32,7 @@ from ropewalk.app.database.store.keys import IMMUTABLE
 from ropewalk.app.errors import Refuse
 from ropewalk.coordination.jobs.limits import STREAM_ITEM_BYTES_MAX, STREAM_ITEMS_AT_ONCE_MAX, VALUE_BYTES_MAX
 from ropewalk.coordination.jobs.messages import AppendItems, FinalFailure
+from ropewalk.coordination.workflows.step_executor import is_cancelling
 from ropewalk.errors import RopewalkError
 from ropewalk.host.tasks import open_tasks
 
@@ -76,6 +77,7 @@ class StreamWriter:
         """Run a generator function, and return its values. `in_thread` runs one that is not async."""
         work = partial(function, *args, **kwargs)
         is_async = any(map(inspect.isasyncgenfunction, (function, inspect.unwrap(function))))
+        is_stored = False
         try:
             async with open_tasks() as tasks:
                 tasks.create_task(self._write_all())
@@ -85,14 +87,13 @@ class StreamWriter:
                     await in_thread(lambda: self._take(work))
                 self._has_returned.set()
                 self._has_items.set()
-        except Exception:
-            self._has_stopped = True
-            # If this write fails too, the next attempt withdraws them.
-            with suppress(RopewalkError, RuntimeError):
-                await self._write(serial=next(_SERIALS))
-            raise
+            is_stored = True
         finally:
             self._has_stopped = True
+            if not (is_stored or is_cancelling()):
+                # If this write fails too, the next attempt withdraws the items.
+                with suppress(RuntimeError):
+                    await self._write(serial=next(_SERIALS))
         return self._values
 
     async def _take_async(self, work: Callable[[], Any]) -> None:
