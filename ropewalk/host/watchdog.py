@@ -169,6 +169,12 @@ def limit_running(limit_s: float) -> None:
         watch.limit_s = monotonic() - watch._began_s + limit_s
 
 
+def time_left_s() -> float:
+    """Return the rest of the time limit of this thread's running function, which may be infinite."""
+    watch = _WATCHDOG.running.get(threading.get_ident())
+    return inf if watch is None else max(0.0, watch._began_s + watch.limit_s - monotonic())
+
+
 @contextmanager
 def unwatched() -> Iterator[None]:
     """Stop the clock of this thread's running function during the block. Raises Interrupted if it is overdue."""

@@ -307,7 +307,7 @@ def test_the_warning_about_a_slow_query_says_how_it_could_give_way(caplog, monke
     with b.app.test():
         b.audit.call_sync()
     assert "only while it reads rows" in caplog.text
-    assert all(way in caplog.text for way in ("values(", "totals=", "ropewalk sql"))
+    assert all(way in caplog.text for way in ("values(", "totals=", "app.sql"))
 
 
 def test_a_command_is_answered_during_a_query_in_real_time(tmp_path):

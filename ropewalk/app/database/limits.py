@@ -176,6 +176,21 @@ QUERY_BARRIER_S: Final = 0.25
 QUERY_BARRIER_S_MAX: Final = 2.0
 """The longest wait for the other leaders of a query to take their snapshots, as on a slow network."""
 
+SQL_TIMEOUT_S: Final = 60.0
+"""Running time of a SQL statement whose query has no time limit. Other statements of its node wait for it."""
+
+SQL_STATEMENT_CHARS_MAX: Final = 100_000
+"""Length of a SQL statement. Its syntax tree and its plan are checked in Python."""
+
+SQL_RESULT_BYTES_MAX: Final = 32 * 1_048_576
+"""Size of the result of `app.sql` on its way to the node. As Python's objects it takes about ten times as much."""
+
+SQL_MEMORY_SHARE: Final = 0.25
+"""Share of the machine's or the container's memory for the tables and the statement of one SQL process."""
+
+CHANGED_KEYS_BYTES_MAX: Final = 16 * 1_048_576
+"""Memory of one replica for the keys written in a table since the last statement. Beyond it, the next copies all."""
+
 LIVE_QUERIES_MAX: Final = 10_000
 """Live queries with different arguments or callers, for one partition in one process. Each keeps its last result."""
 

@@ -2,6 +2,7 @@
 
     Probe     the first run, on the event loop and the applied state. It ends after `SHORT_QUERY_S`
     Slicer    the second run, on snapshots and in time slices
+    Sprint    the run after a lost snapshot, on the event loop and to its end
 
 Checked by: tests/app/test_long_queries.py
 """
@@ -34,7 +35,8 @@ class Pacer(msgspec.Struct, kw_only=True):
         """Continue, suspend or end the run."""
         raise NotImplementedError
 
-    def _fail(self, error: RopewalkError) -> NoReturn:
+    def fail(self, error: RopewalkError) -> NoReturn:
+        """End the run with an exception that passes `except Exception`."""
         self.failure = error
         raise Deferred(str(error))
 
@@ -49,7 +51,14 @@ class Probe(Pacer):
         if not self.ends_s:
             self.ends_s = self.clock() + SHORT_QUERY_S
         elif self.clock() > self.ends_s:
-            self._fail(LongQuery("This query is long, and starts again on a snapshot."))
+            self.fail(LongQuery("This query is long, and starts again on a snapshot."))
+
+
+class Sprint(Pacer):
+    """A pacer that never gives way. SQL, which must not block the loop, fails it with LongQuery."""
+
+    def checkpoint(self) -> None:
+        """Continue."""
 
 
 class Slicer(Pacer):
@@ -62,14 +71,14 @@ class Slicer(Pacer):
     def checkpoint(self) -> None:
         """Give way if the slice is over."""
         if self.failure is not None:
-            self._fail(self.failure)
+            self.fail(self.failure)
         if self.slices.clock() < self.ends_s or not self.may_pause():
             return
         try:
             self.ends_s = self.slices.give_way()
             self.check()
         except RopewalkError as error:
-            self._fail(error)
+            self.fail(error)
         except CancelledError:
             # `run_suspendable` raises it again. It must not count as an exception of the app's code.
-            self._fail(NotAccepted("The query was cancelled."))
+            self.fail(NotAccepted("The query was cancelled."))

@@ -37,20 +37,20 @@ class RecordingStore:
     """A readable store that notes its `reads`."""
 
     def __init__(self, below: Readable) -> None:
-        self._below = below
+        self.below = below
         self.reads = ReadSet({SCHEMA})
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of a key, or None."""
         self.reads.keys.add(key)
         self._bound()
-        return self._below.get(key)
+        return self.below.get(key)
 
     def page(
         self, start: bytes = b"", stop: bytes | None = None, *, limit: int, reverse: bool = False
     ) -> list[tuple[bytes, bytes]]:
         """Return a page as `Readable.page` does. A full page depends on nothing beyond its last row."""
-        rows = self._below.page(start, stop, limit=limit, reverse=reverse)
+        rows = self.below.page(start, stop, limit=limit, reverse=reverse)
         if rows and len(rows) == limit:
             start, stop = (rows[-1][0], stop) if reverse else (start, rows[-1][0] + b"\0")
         self.reads.ranges.add((start, END if stop is None else stop))
@@ -59,7 +59,7 @@ class RecordingStore:
 
     def totals(self, start: bytes, stop: bytes, limit: int) -> Groups:
         """Return a page as `read_totals` does. It depends on the entries of its groups."""
-        groups = read_totals(self._below, start, stop, limit)
+        groups = read_totals(self.below, start, stop, limit)
         self.reads.ranges.add((start, end_of_page(groups, stop, limit)))
         self._bound()
         return groups

@@ -3,7 +3,6 @@
 A snapshot is the store beneath the earlier values of all keys that were written since. Queries at one position share
 it. A replica keeps earlier values only while it has snapshots, and only in memory.
 
-Pure:       no I/O, clock or randomness.
 Checked by: tests/app/state_machine/spanning_commands/test_queries.py
 """
 
@@ -12,6 +11,7 @@ from collections.abc import Callable, Sequence
 from itertools import takewhile
 
 from ropewalk.app.database.limits import READ_SNAPSHOT_BYTES_MAX
+from ropewalk.app.database.store.changed_keys import ChangedKeys, Changes, Cursor
 from ropewalk.app.database.store.overlay import Overlay
 from ropewalk.core.lsm.memtable import ROW_OVERHEAD_BYTES
 from ropewalk.core.lsm.ordered_store import OrderedStore
@@ -27,10 +27,11 @@ class _Snapshot:
 
 
 class ReadSnapshots:
-    """One replica's snapshots. `pinned` has them by position, oldest first."""
+    """One replica's snapshots. `pinned` has them by position, oldest first. `changed` is for copies of them."""
 
     def __init__(self, store: OrderedStore) -> None:
         self._store = store
+        self.changed = ChangedKeys()
         self.pinned: dict[int, _Snapshot] = {}
         self._records: deque[tuple[int, dict[bytes, bytes], int]] = deque()
         self._bytes = 0
@@ -83,8 +84,14 @@ class ReadSnapshots:
             self._bytes += ROW_OVERHEAD_BYTES * len(added)
         return snapshot.undo
 
+    def changes(self, position: int, prefix: bytes, cursor: Cursor | None) -> Changes:
+        """Return the changes of a table for a reader of a pinned state."""
+        newer = [key for key in self.at(position).writes if key.startswith(prefix)]
+        return Changes(*self.changed.since(prefix, cursor), newer)
+
     def clear(self) -> None:
-        """Drop all snapshots."""
+        """Drop all snapshots, and forget the changed keys."""
+        self.changed.tables.clear()
         for position in list(self.pinned):
             self._drop(position)
 

@@ -39,6 +39,7 @@ _NAMES: Final = _SOCKET_METHODS | {name for _, name in _BY_MODULE}
 _ALLOWED: Final = (
     *("importlib", "_frozen_importlib", "zipimport", "logging", "warnings", "linecache", "weakref"),
     *("zoneinfo", "pytz", "dateutil", "bdb", "pdb", "pydevd", "_pydev", "debugpy", "coverage"),
+    "ropewalk.app.database.reports.client",
 )
 """The beginnings of the names of modules whose I/O is not the app's."""
 

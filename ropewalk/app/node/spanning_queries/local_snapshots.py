@@ -10,6 +10,7 @@ from collections.abc import Callable
 import msgspec
 
 from ropewalk.app.database.key_placement.view import Pairs
+from ropewalk.app.database.store.changed_keys import Changes, Cursor
 from ropewalk.app.database.store.read_snapshots import ReadSnapshots
 from ropewalk.app.database.store.total_pages import read_totals
 from ropewalk.app.database.transactions.link_gate import stored_gate
@@ -36,6 +37,13 @@ class LocalSnapshot(msgspec.Struct, frozen=True):
     def totals(self, start: bytes, stop: bytes, limit: int) -> Pairs:
         """Return a page as `read_totals` does."""
         return read_totals(self.snapshots.at(self.position), start, stop, limit)
+
+    def changes(self, prefix: bytes, cursor: Cursor | None) -> Changes:
+        """Return the changes of a table."""
+        return self.snapshots.changes(self.position, prefix, cursor)
+
+    def preload(self, keys: list[bytes]) -> None:
+        """Do nothing, since a lookup needs no round trip."""
 
 
 class PinnedPresent:

@@ -12,7 +12,7 @@ A Strong query that finds a row expired before the logs do runs again, at the sa
 Until then a renewal may be in flight, or come from a leader whose clock is behind.
 
 A long query starts again on snapshots, and gives way: see `query_pacing`. If it loses a snapshot,
-it runs once more without giving way.
+it runs once more without giving way, unless it uses SQL.
 
 Promise:    a Strong query is strictly serializable. A weaker one sees an earlier moment, with whole commands.
 Checked by: tests/app/state_machine/spanning_commands/test_queries.py, tests/app/test_long_queries.py
@@ -43,20 +43,17 @@ from ropewalk.app.database.store.overlay import Readable
 from ropewalk.app.database.store.schema import TableSchema
 from ropewalk.app.node.spanning_queries.local_snapshots import LocalSnapshot, PinnedPresent
 from ropewalk.app.node.spanning_queries.snapshot_requests import (
-    FETCH,
     IS_CURRENT,
     PIN,
     RESUME,
     UNPIN,
-    FetchedRows,
-    FetchRows,
     Pin,
     PinnedState,
     RemoteStore,
     Resume,
     machine_of,
 )
-from ropewalk.app.state_machine.query_pacing import LongQuery, Pacer, Probe, Slicer
+from ropewalk.app.state_machine.query_pacing import LongQuery, Pacer, Probe, Slicer, Sprint
 from ropewalk.app.state_machine.query_runner import UNCERTAINTY_NS
 from ropewalk.app.state_machine.spanning_commands.query_view import MissingPartitions, Moment, SnapshotState
 from ropewalk.app.state_machine.spanning_locks.lock_messages import Commit
@@ -77,6 +74,9 @@ _RETRY_S: Final = 0.05
 _FIRST_RETRY_S: Final = 0.002
 _UNPIN_S: Final = 0.1
 """How long unused snapshots are collected for one request. Waiting queries can still share them."""
+
+_LOSSES_MAX: Final = 5
+"""The snapshots that a query with SQL may lose. Each of its runs resumes the copy of the one before."""
 
 _PLACEMENTS_CACHED: Final = 1_024
 
@@ -138,8 +138,7 @@ class QueryCoordinator:
         """Return a query's answer from the applied state, and its `QueryRunner.uncertain_ns`."""
         replica = self.home.replica
         machine: Any = replica.partition.machine
-        if is_probe:
-            machine.queries.next_pacer = Probe(self.slices.clock)
+        machine.queries.next_pacer = Probe(self.slices.clock) if is_probe else Sprint()
         return replica.read_now(query), machine.queries.uncertain_ns
 
     async def _finish(self, query: bytes, level: ReadLevel, obstacle: _Obstacle, deadline_s: float) -> ReadAnswer:
@@ -201,17 +200,22 @@ class QueryCoordinator:
         until_readable = partial(self.home.reach, ANY_STALENESS, deadline_s=max(deadline_s, _RETRY_S))
         async with self.long_queries:
             await until_readable()
+            losses = 0
             while True:
                 map_version = map_version_of(self.home)
                 try:
                     return await self._read_in_slices(query)
                 except MissingPartitions:
                     raise
-                except (NotAccepted, Damaged):
+                except (NotAccepted, Damaged) as error:
+                    loss, losses = error, losses + 1
                     await until_readable()
                 # A split ends all snapshots, but only once. Anything else might end the next one too.
                 if map_version_of(self.home) == map_version:
-                    return self._read_now(query, is_probe=False)
+                    with suppress(LongQuery):
+                        return self._read_now(query, is_probe=False)
+                    if losses >= _LOSSES_MAX:
+                        raise loss
 
     async def _read_in_slices(self, query: bytes) -> tuple[ReadAnswer, int]:
         queries = machine_of(self.home).queries
@@ -442,9 +446,9 @@ class _SpanningQuery:
         # A query that reads other processes has had no probe, and may be short.
         return Slicer(slices, may_pause, ends_s=slices.clock() + SHORT_QUERY_S)
 
-    def _fetch(self, number: int, request: FetchRows) -> FetchedRows:
+    def _fetch(self, number: int, request: Inspection[Any, T], question: object) -> T:
         self._awaited = {number}
-        fetched: FetchedRows = wait_on_loop(lambda: self._ask(FETCH, number, request, on_leader=True))
+        fetched = wait_on_loop(lambda: self._ask(request, number, question, on_leader=True))
         self._awaited = set()
         return fetched
 

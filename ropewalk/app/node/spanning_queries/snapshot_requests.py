@@ -6,9 +6,9 @@ Checked by: tests/app/state_machine/spanning_commands/test_queries.py
 import asyncio
 import os
 from bisect import bisect_left
-from collections.abc import Callable
+from contextlib import suppress
 from itertools import islice
-from typing import Final, cast
+from typing import Any, Final, Protocol, TypeVar, cast
 
 import msgspec
 
@@ -16,6 +16,7 @@ from ropewalk.app.callables.calls.rerouting import map_version_of
 from ropewalk.app.database.key_placement.placement import Content, Placement
 from ropewalk.app.database.key_placement.view import GROUPS, Pairs, Scan
 from ropewalk.app.database.limits import QUERY_CACHE_BYTES
+from ropewalk.app.database.store.changed_keys import Changes, Cursor
 from ropewalk.app.database.store.overlay import pages
 from ropewalk.app.database.store.read_sets import ReadIndex, ReadSet
 from ropewalk.app.state_machine.machine import AppMachine
@@ -27,8 +28,14 @@ from ropewalk.runtime.inspections import Inspection
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.storage.read_levels import STRONG
 
+T = TypeVar("T")
+
 _READ_AHEAD_AFTER: Final = 16
 """Requests for single keys, after which each also fetches the rows that follow."""
+
+
+_CHANGES_BYTES_MAX: Final = 2 * PART_BYTES
+"""Size of the changed keys in one answer. Beyond it, the table is copied again."""
 
 
 class Pin(msgspec.Struct, frozen=True):
@@ -76,10 +83,18 @@ class FetchedRows(msgspec.Struct, frozen=True):
     has_more: bool
 
 
+class Fetch(Protocol):
+    """A function that asks a snapshot's replica, and suspends the query meanwhile."""
+
+    def __call__(self, request: Inspection[Any, T], question: object, /) -> T:
+        """Return the answer. Raises NotAccepted."""
+        ...
+
+
 class RemoteStore:
     """A snapshot in another process. It keeps the last page of each table and index, and a cache of single rows."""
 
-    def __init__(self, position: int, placement: Placement, fetch: Callable[[FetchRows], FetchedRows]) -> None:
+    def __init__(self, position: int, placement: Placement, fetch: Fetch) -> None:
         self._position, self._placement, self._fetch = position, placement, fetch
         self._values: dict[bytes, bytes] = {}
         self._pages: dict[bytes, tuple[bytes, bytes, Pairs]] = {}
@@ -91,7 +106,9 @@ class RemoteStore:
             self._misses += 1
             is_single = self._misses < _READ_AHEAD_AFTER
             stop = key + b"\0" if is_single else self._placement.space_of(key).prefix + b"\xff"
-            fetched = self._fetch(FetchRows(self._position, Scan(key, stop, min(self._misses, 64), reverse=False)))
+            fetched = self._fetch(
+                FETCH, FetchRows(self._position, Scan(key, stop, min(self._misses, 64), reverse=False))
+            )
             self._cache({key: b""} | dict(fetched.rows))
         return self._values[key] or None
 
@@ -108,7 +125,7 @@ class RemoteStore:
         has_more = True
         while has_more and len(rows) < limit:
             rest = scan.after(rows)._replace(limit=limit) if rows else scan
-            fetched = self._fetch(FetchRows(self._position, rest, table))
+            fetched = self._fetch(FETCH, FetchRows(self._position, rest, table))
             self._cache(fetched.referred)
             rows, has_more = rows + fetched.rows, fetched.has_more
         low, high = scan.extent(rows) if has_more else (start, stop)
@@ -119,9 +136,19 @@ class RemoteStore:
         """Return a page as `read_totals` does."""
         scan, groups, has_more = Scan(start, stop, limit, reverse=False, row_key=GROUPS), Pairs(), True
         while has_more and len(groups) < limit:
-            fetched = self._fetch(FetchRows(self._position, scan.after(groups) if groups else scan))
+            fetched = self._fetch(FETCH, FetchRows(self._position, scan.after(groups) if groups else scan))
             groups, has_more = groups + fetched.rows, fetched.has_more
         return groups
+
+    def changes(self, prefix: bytes, cursor: Cursor | None) -> Changes:
+        """Return the changes of a table. A node of release 0.9.0 knows none."""
+        with suppress(NotAccepted):
+            return self._fetch(CHANGES, (self._position, prefix, cursor))
+        return Changes()
+
+    def preload(self, keys: list[bytes]) -> None:
+        """Fetch the values of some keys at once, as far as one message holds them."""
+        self._cache(self._fetch(FETCH_KEYS, (self._position, keys)))
 
     def _cache(self, values: dict[bytes, bytes]) -> None:
         if self._bytes > QUERY_CACHE_BYTES:
@@ -182,6 +209,21 @@ async def _fetch(replica: LocalPartition, request: FetchRows) -> FetchedRows:
     return FetchedRows(rows, referred, has_more=len(rows) == limit or size >= PART_BYTES)
 
 
+async def _changes(replica: LocalPartition, request: tuple[int, bytes, Cursor | None]) -> Changes:
+    changes = machine_of(replica).snapshots.changes(*request)
+    size = sum(map(len, changes.newer)) + sum(map(len, changes.keys or ()))
+    return changes if size <= _CHANGES_BYTES_MAX else Changes()
+
+
+async def _fetch_keys(replica: LocalPartition, request: tuple[int, list[bytes]]) -> dict[bytes, bytes]:
+    store, values, size = machine_of(replica).snapshots.at(request[0]), {}, 0
+    for key in request[1]:
+        values[key] = store.get(key) or b""
+        if (size := size + len(key) + len(values[key])) >= PART_BYTES:
+            break
+    return values
+
+
 async def _is_current(replica: LocalPartition, request: tuple[int, ReadSet]) -> bool:
     """Return True if no read of a snapshot has been written or locked since, as of a Strong read."""
     await replica.replica.read_snapshot(lambda *_: None, level=STRONG, newest=replica.position)
@@ -196,4 +238,8 @@ PIN: Final = Inspection("app.pin", _pin, question=Pin, result=PinnedState)
 UNPIN: Final = Inspection("app.unpin", _unpin, question=list[tuple[int, bytes]], result=None)
 RESUME: Final = Inspection("app.resume", _resume, question=Resume, result=dict[str, list[Commit] | None])
 FETCH: Final = Inspection("app.fetch", _fetch, question=FetchRows, result=FetchedRows)
+CHANGES: Final = Inspection("app.changes", _changes, question=tuple[int, bytes, Cursor | None], result=Changes)
+FETCH_KEYS: Final = Inspection(
+    "app.fetch_keys", _fetch_keys, question=tuple[int, list[bytes]], result=dict[bytes, bytes]
+)
 IS_CURRENT: Final = Inspection("app.is_current", _is_current, question=tuple[int, ReadSet], result=bool)

@@ -94,6 +94,7 @@ _SHARED_STATE: Final = (
     "ropewalk.app.database.key_placement.view",
     "ropewalk.app.state_machine.spanning_commands.speculation",
     "ropewalk.app.state_machine.spanning_commands.query_view.QueryView",
+    "ropewalk.app.state_machine.reports",
 )
 """The modules and classes whose state outlives a transaction, so that a timeout must not interrupt them."""
 

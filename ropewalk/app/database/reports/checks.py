@@ -1,0 +1,342 @@
+"""The checks of a statement before it runs, on DuckDB's own syntax tree and on its plan, both as JSON.
+
+The tree shows what the statement names. The plan also shows what macros expand to, and each cast that DuckDB has
+added by itself. Some of those round in silence: `amount = '0.125'` would be true for 0.13.
+
+Promise:    a statement that passes only reads tables, and rounds a decimal only where it says so or gives a float.
+Checked by: tests/app/reports/test_exactness.py, tests/app/reports/test_limits.py
+"""
+
+import re
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from decimal import Decimal, InvalidOperation
+from typing import Any, Final
+
+from ropewalk.app.database.reports.columns import TextNumbers, quoted_text
+from ropewalk.app.database.reports.messages import TableNames
+
+Node = dict[str, Any]
+
+_QUERY_NODES: Final = {"SELECT_NODE", "SET_OPERATION_NODE", "RECURSIVE_CTE_NODE", "CTE_NODE"}
+_TABLE_FUNCTIONS: Final = {"unnest", "range", "generate_series", "json_each", "json_tree", "repeat", "repeat_row"}
+_FORBIDDEN_FUNCTIONS: Final = {
+    *("current_setting", "getvariable", "nextval", "currval", "setval", "setseed", "sleep_ms", "stats", "write_log"),
+    *("json_serialize_plan", "json_serialize_sql", "json_deserialize_sql", "vector_type"),
+}
+_CLOCK_FUNCTIONS: Final = {
+    *("now", "today", "current_date", "current_localtime", "current_localtimestamp"),
+    *("get_current_time", "get_current_timestamp", "transaction_timestamp"),
+}
+_FLOAT_FUNCTIONS: Final = {"product", "fsum", "kahan_sum", "sumkahan"}
+_INTERPOLATING_FUNCTIONS: Final = {"median", "quantile_cont", "mad"}
+_EXTRACTING_FUNCTIONS: Final = re.compile(r"->>|json_(extract.*|value)|(struct|list|array|map)_extract.*|element_at")
+_EQUALITIES: Final = {
+    *("COMPARE_EQUAL", "COMPARE_NOTEQUAL", "COMPARE_IN", "COMPARE_NOT_IN"),
+    *("COMPARE_DISTINCT_FROM", "COMPARE_NOT_DISTINCT_FROM"),
+}
+_INTEGERS: Final = {
+    f"{sign}{size}" for sign in ("", "U") for size in ("TINYINT", "SMALLINT", "INTEGER", "BIGINT", "HUGEINT")
+}
+_OFFSET: Final = re.compile(r":\d\d(\.\d+)? ?[+-](?!00(:?00)?$)\d")
+_CHOICES_SHOWN: Final = 20
+_ONLY_READS: Final = "A statement only reads tables"
+
+
+class InvalidStatement(Exception):
+    """A statement that must not run. A new copy of the tables to `reload` might let it."""
+
+    def __init__(self, detail: str, reload: Sequence[str] = ()) -> None:
+        super().__init__(detail)
+        self.reload = list(reload)
+
+
+def nodes_in(tree: Any) -> Iterator[Node]:
+    """Yield all objects in JSON data."""
+    pending = [tree]
+    while pending:
+        if type(each := pending.pop()) is dict:
+            yield each
+            pending += each.values()
+        elif type(each) is list:
+            pending += each
+
+
+def table_names(tree: Node) -> TableNames:
+    """Return the names that a statement reads from. Raises InvalidStatement if it does anything else."""
+    paths, subqueries = set(), set()
+    for node in nodes_in(tree):
+        kind = str(node.get("type"))
+        if kind == "BASE_TABLE":
+            path = tuple(each.lower() for each in node["qualified_name"]["path"])
+            paths.add(path[1:] if len(path) == 2 and path[0] == "main" else path)
+        elif kind == "SHOW_REF" or (kind.endswith("_NODE") and kind not in _QUERY_NODES):
+            raise InvalidStatement(f"{_ONLY_READS}. Use SELECT.")
+        elif (
+            kind == "TABLE_FUNCTION"
+            and (name := node["function"].get("function_name", "")).lower() not in _TABLE_FUNCTIONS
+        ):
+            raise InvalidStatement(f"{_ONLY_READS}, and can't use {name}().")
+        elif node.get("function_name", "").lower() in _FORBIDDEN_FUNCTIONS:
+            raise InvalidStatement(f"{_ONLY_READS}, and can't use {node['function_name']}().")
+        if node.get("cte_map"):
+            subqueries |= {each["key"].lower() for each in node["cte_map"]["map"]}
+    return TableNames(sorted(paths), subqueries)
+
+
+def check_text_numbers(tree: Node, columns: Collection[tuple[str, str, TextNumbers]]) -> None:
+    """Raise InvalidStatement if a value that is text for want of a type is used, other than to show or cast it.
+
+    Each of the `columns` has a table, a column, and a name within that.
+    """
+    nodes, query = list(nodes_in(tree)), tree["node"]
+    named = {name.lower() for node in nodes for name in node.get("column_names", ())}
+    is_walked = any(node.get("function_name", "").lower() in ("json_each", "json_tree") for node in nodes)
+    # Such clauses use a column of the result without naming its source.
+    is_indirect = any(map(_is_positional, _sorting_expressions(query))) or query["type"] != "SELECT_NODE"
+    shown = (
+        set() if is_indirect else {id(each) for each in query["select_list"] if each["alias"].lower() not in named}
+    )
+    has_star = any(node.get("class") == "STAR" for node in nodes)
+    for table, column, numbers in columns:
+        names = {numbers.name.lower(), *(("value", "atom") if is_walked and numbers.is_in_json else ())}
+        json_column = column.lower() if numbers.is_in_json else ""
+        is_used = column.lower() in named and _is_used(query, names, json_column, shown, is_cast=False)
+        if is_used or (is_indirect and has_star and numbers.name == column):
+            raise InvalidStatement(
+                f"`{numbers.name}` in {table} {numbers.reason}, so SQL has it as text. Say how to read it, as in "
+                "CAST(… AS DECIMAL(38, 10)) or CAST(… AS TEXT).",
+                [table] if numbers.is_fallback else [],
+            )
+
+
+def check_plan(plan: Node, tree: Node, *, storage_schema: str, has_clock: bool) -> None:
+    """Raise InvalidStatement unless a statement's plan reads only the stored tables, and is exact."""
+    casts = {node["query_location"]: _declared_scales(node) for node in nodes_in(tree) if node.get("class") == "CAST"}
+    for node in nodes_in(plan):
+        name, children = _name_of(node), node.get("children", ())
+        if node.get("type") == "LOGICAL_GET":
+            is_stored = name == "seq_scan" and node["function_data"]["schema"] == storage_schema
+            if not is_stored and name not in _TABLE_FUNCTIONS:
+                raise InvalidStatement(f"{_ONLY_READS}, and can't use {name}().")
+            if name.startswith("json_") and children and children[0].get("expressions"):
+                _check_not_as_json(_type_of(children[0]["expressions"][0]))
+        elif "return_type" not in node or "expression_class" not in node:
+            continue
+        elif name in _FORBIDDEN_FUNCTIONS:
+            raise InvalidStatement(f"{_ONLY_READS}, and can't use {name}().")
+        elif not has_clock and (name in _CLOCK_FUNCTIONS or (name == "age" and len(children) == 1)):
+            raise InvalidStatement("A query's SQL can't read the clock. Pass `app.now()` as a parameter.")
+        elif _is_cast(node):
+            if not _is_explicit(node, casts):
+                _check_cast(node)
+        elif name in _INTERPOLATING_FUNCTIONS and children and _scale_of(_type_of(children[0])):
+            raise InvalidStatement(
+                f"{name}() would cut off places of a decimal. Use quantile_disc(), or cast to DOUBLE."
+            )
+        elif any(_floats_decimal(each, casts) for each in children):
+            _check_floats(node, name)
+        if node["type"] in _EQUALITIES:
+            _check_choices(children)
+
+
+def _sorting_expressions(query: Node) -> Iterator[Node]:
+    for modifier in query.get("modifiers", ()):
+        yield from (each["expression"] for each in modifier.get("orders", ()))
+    yield from query.get("group_expressions", ())
+
+
+def _is_positional(expression: Node) -> bool:
+    return expression["class"] in ("CONSTANT", "STAR", "POSITIONAL_REFERENCE")
+
+
+def _is_used(data: Any, names: set[str], json_column: str, shown: set[int], *, is_cast: bool) -> bool:
+    """Return True if one of some names is reached, other than through extractions from a cast or a shown column."""
+    if type(data) is list:
+        return any(_is_used(each, names, json_column, shown, is_cast=False) for each in data)
+    if type(data) is not dict:
+        return False
+    is_cast |= id(data) in shown
+    if data.get("class") == "COLUMN_REF":
+        *outer, last = (each.lower() for each in data["column_names"])
+        is_member = not json_column or json_column in outer or last in ("value", "atom")
+        return last in names and is_member and not is_cast
+    if data.get("class") == "CAST":
+        return _is_used(data["child"], names, json_column, shown, is_cast=True)
+    if data.get("type") in ("OPERATOR_IS_NULL", "OPERATOR_IS_NOT_NULL"):
+        return _is_used(data["children"][0], names, json_column, shown, is_cast=True)
+    if len(operands := _extraction_operands(data)) != 2:
+        return any(_is_used(each, names, json_column, shown, is_cast=False) for each in data.values())
+    subject, path = operands
+    if path["class"] != "CONSTANT":
+        # Any member may be meant.
+        return not is_cast and (bool(json_column) or _is_used(operands, names, json_column, shown, is_cast=False))
+    members = [
+        each for each in re.split(r'[$./"]|\[[^]]*]', path["literal"]["text"].lower()) if each.strip("-0123456789")
+    ]
+    if members and (members[-1] in names or members[-1] == "*") and not is_cast:
+        return True
+    return _is_used(subject, names, json_column, shown, is_cast=is_cast or bool(members and json_column))
+
+
+def _extraction_operands(node: Node) -> list[Node]:
+    if node.get("type") in ("STRUCT_EXTRACT", "ARRAY_EXTRACT"):
+        return list(node["children"])
+    if node.get("class") == "LAMBDA" and node["expr"]["class"] == "CONSTANT":
+        return [node["lhs"], node["expr"]]
+    if node.get("class") == "FUNCTION" and _EXTRACTING_FUNCTIONS.fullmatch(node["function_name"].lower()):
+        return [each["expression"] for each in node["arguments"]]
+    return []
+
+
+def _declared_scales(cast: Node) -> set[int]:
+    """Return the scales of the decimals in a cast's type."""
+    scales = set()
+    for node in nodes_in(cast["type_expr"]):
+        if node.get("type_name", "").upper() in ("DECIMAL", "NUMERIC", "DEC"):
+            if not node["children"]:
+                raise InvalidStatement("DECIMAL alone rounds to 3 places. Give its size, as in DECIMAL(38, 10).")
+            scales.add(int(node["children"][1]["literal"]["text"]) if len(node["children"]) > 1 else 0)
+    return scales
+
+
+def _name_of(node: Node) -> str:
+    return str(node["qname"]["path"][-1]) if "qname" in node else ""
+
+
+def _type_of(expression: Node) -> Node:
+    kind: Node = expression.get("return_type") or expression["value"]["type"]
+    return kind
+
+
+def _scale_of(kind: Node) -> int | None:
+    """Return the places of a type of exact numbers, or None for any other."""
+    if kind["id"] == "DECIMAL":
+        return int(kind["type_info"].get("scale", 0))
+    return 0 if kind["id"] in _INTEGERS else None
+
+
+def _inner_types(kind: Node) -> list[tuple[str, Node]]:
+    info = kind.get("type_info") or {}
+    if "child_type" in info:
+        return [("", info["child_type"])]
+    return [(each["first"].lower(), each["second"]) for each in info.get("child_types", ())]
+
+
+def _converted_types(source: Node, target: Node) -> Iterator[tuple[Node, Node]]:
+    """Yield the pairs of types that a cast converts, also within lists and structs."""
+    sources, targets = _inner_types(source), _inner_types(target)
+    if not sources or not targets:
+        yield source, target
+    by_name = dict(targets)
+    is_named = len(by_name) == len(targets) and all(name in by_name for name, _ in sources)
+    for at, (name, inner) in enumerate(sources[: len(targets)]):
+        yield from _converted_types(inner, by_name[name] if is_named else targets[at][1])
+
+
+def _is_cast(expression: Node) -> bool:
+    return bool(expression["type"] == "OPERATOR_CAST")
+
+
+def _is_explicit(cast: Node, casts: Mapping[int, set[int]]) -> bool:
+    """Return True for a cast in the statement's text. One that DuckDB adds has the location of its operand."""
+    location, [operand] = cast.get("query_location", -1), cast["children"]
+    if location not in casts or (_is_cast(operand) and operand.get("query_location") == location):
+        return False
+    return all(_scale_of(each) in casts[location] for each in nodes_in(_type_of(cast)) if each.get("id") == "DECIMAL")
+
+
+def _constants_in(expression: Node) -> list[Any] | None:
+    """Return the values of a literal or a list of literals, or None for any other expression."""
+    if expression["type"] == "VALUE_CONSTANT":
+        kind, value = _type_of(expression), expression["value"].get("value")
+        if kind["id"] != "DECIMAL" or value is None:
+            return [value]
+        units = (value["upper"] << 64) + value["lower"] if type(value) is dict else value
+        return [Decimal(f"{units}e-{_scale_of(kind)}")]
+    if not _is_cast(expression) and _name_of(expression) != "list_value":
+        return None
+    inner = list(map(_constants_in, expression["children"]))
+    return None if None in inner else [value for each in inner for value in each or ()]
+
+
+def _check_cast(cast: Node) -> None:
+    """Raise InvalidStatement if a cast that DuckDB has added may change a value."""
+    [operand] = cast["children"]
+    constants = _constants_in(operand)
+    for source, target in _converted_types(_type_of(operand), _type_of(cast)):
+        scale, source_scale = _scale_of(target), _scale_of(source)
+        if scale is not None and (source["id"] == "VARCHAR" or (source_scale or 0) > scale):
+            if constants is not None:
+                _check_places(constants, scale, is_text=source_scale is None)
+            elif source_scale is None:
+                raise InvalidStatement("This uses text or JSON as a number. Write CAST(… AS DECIMAL(38, 10)).")
+            else:
+                raise InvalidStatement(
+                    f"This would round decimals of {source_scale} places to the {scale} of others that they are "
+                    f"combined with. Give those as many places, with CAST(… AS DECIMAL(38, {source_scale}))."
+                )
+        elif target["id"] == "VARCHAR":
+            _check_not_as_json(source)
+        elif target["id"] == "TIMESTAMP" and any(_OFFSET.search(str(each)) for each in constants or ()):
+            raise InvalidStatement("This would ignore a time's offset. Write TIMESTAMPTZ '…', or give it in UTC.")
+
+
+def _check_not_as_json(kind: Node) -> None:
+    if _inner_types(kind) and any(each.get("id") in ("DECIMAL", "DOUBLE", *_INTEGERS) for each in nodes_in(kind)):
+        raise InvalidStatement(
+            "Lists and nested rows have types, and as JSON their numbers would be text. Write `lines[1].price`, "
+            "`address.city` or `FROM unnest(lines) AS each(line)`."
+        )
+
+
+def _check_places(constants: list[Any], scale: int, *, is_text: bool) -> None:
+    for value in constants:
+        try:
+            places = len(f"{Decimal(str(value)):f}".partition(".")[2].rstrip("0")) if len(str(value)) < 100 else 99
+        except InvalidOperation:
+            # DuckDB refuses it, unless it is NULL.
+            continue
+        if places > scale:
+            remedy = "Give it as a number, not as text" if is_text else f"Cast the others to DECIMAL(38, {places})"
+            raise InvalidStatement(
+                f"This would round {str(value)[:50]} to the {scale} places of the other values. {remedy}."
+            )
+
+
+def _floats_decimal(expression: Node, casts: Mapping[int, set[int]]) -> bool:
+    """Return True for a decimal from a row that DuckDB turns into a float by itself."""
+    if not _is_cast(expression) or _type_of(expression)["id"] not in ("DOUBLE", "FLOAT"):
+        return False
+    [operand] = expression["children"]
+    return (
+        _type_of(operand)["id"] == "DECIMAL"
+        and _constants_in(operand) is None
+        and not _is_explicit(expression, casts)
+    )
+
+
+def _check_floats(expression: Node, name: str) -> None:
+    """Raise InvalidStatement if a sum, product or comparison of decimals is needlessly in floating point."""
+    if name in _FLOAT_FUNCTIONS:
+        raise InvalidStatement(f"{name}() calculates in floating point. To accept that, cast its operand to DOUBLE.")
+    has_float = any(
+        each["type"] == "VALUE_CONSTANT" and _type_of(each)["id"] == "DOUBLE" for each in expression["children"]
+    )
+    if has_float and (name in ("+", "-", "*", "%") or expression["type"].startswith("COMPARE_")):
+        raise InvalidStatement(
+            "This combines a decimal with a float, which is not exact. Pass a Decimal, or write the number without "
+            "an exponent and with up to 38 digits."
+        )
+
+
+def _check_choices(operands: Sequence[Node]) -> None:
+    """Raise InvalidStatement if an enum is compared with a text that it can't be."""
+    types = [_type_of(each["children"][0] if _is_cast(each) else each) for each in operands]
+    if not (choices := [value for each in types if each["id"] == "ENUM" for value in each["type_info"]["values"]]):
+        return
+    for text in (value for each in operands for value in _constants_in(each) or ()):
+        if isinstance(text, str) and text not in choices:
+            shown = [*map(quoted_text, choices[:_CHOICES_SHOWN]), *["…"] * (len(choices) > _CHOICES_SHOWN)]
+            raise InvalidStatement(
+                f"The column is never {quoted_text(text[:64])}. Its values are {', '.join(shown)}."
+            )
