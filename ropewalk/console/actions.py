@@ -61,6 +61,8 @@ from ropewalk.storage.read_levels import ANY_STALENESS, AtLeast
 _LATEST: Final = 200
 _KEY_CHARS: Final = 64
 _ENDS_PAUSE: Final = "This ends the pause before the next attempt. The tries that were used stay counted."
+_RERUNS: Final = "This step and all later ones run again, with new keys. Earlier steps don't, and nothing is undone."
+_ACCEPTS_EFFECTS: Final = "Also repeat commands, children and steps with an undo, whose effects stay"
 
 Fields = Mapping[str, str]
 
@@ -106,6 +108,8 @@ class Act(msgspec.Struct, frozen=True):
     """Whether a refusal mentions an earlier action on the same subject as its likely cause."""
     precise_question: Callable[[Desk, Fields], Awaitable[str]] | None = None
     """Looks the target up, and returns the question with its name or number. It is empty if the target is gone."""
+    acceptance: str = ""
+    """The label of a checkbox that sets the field `accept`, if the form has one."""
 
 
 async def _retry(doing: Doing) -> str:
@@ -132,6 +136,13 @@ async def _retry_workflow(doing: Doing) -> str:
     return f"Workflow {run} was retried and is {done.state}."
 
 
+async def _rerun_workflow(doing: Doing) -> str:
+    run, step, accept = doing.fields["run"], doing.fields["from_step"], "accept" in doing.fields
+    node = _service(doing)
+    await retry_run(node, run, who=doing.who, why=doing.why, caller=doing.terms, accept=accept, from_step=step)
+    return f"Workflow {run} was retried from {step}."
+
+
 async def _cancel_workflow(doing: Doing) -> str:
     run = doing.fields["run"]
     await cancel_run(_service(doing), run, who=doing.who, why=doing.why, caller=doing.terms)
@@ -150,23 +161,26 @@ async def _change_runs(what: What, state: State, doing: Doing, *, retrying: bool
         # A second pass would also change the runs that have failed since.
         raise OutcomeUnknown("This form was sent before.")
     name, step = doing.fields["workflow"], doing.fields.get("step", "")
-    count = unchanged = 0
+    count, unchanged = 0, dict[str, str]()
     after: str | None = ""
     while after is not None:
         selection = RunSelection(
-            workflow=name, step=step, state=state, who=doing.who, why=doing.why, after=after, retrying=retrying
-        )
+            workflow=name, step=step, state=state, who=doing.who, why=doing.why, after=after, retrying=retrying,
+            from_step=doing.fields.get("from_step"), accept="accept" in doing.fields,
+        )  # fmt: skip
         try:
             page = await change_runs(_service(doing), what, selection, doing.terms)
         except NotAccepted as error:
             if count:
                 raise OutcomeUnknown(f"Only {count} were {what}. {sentence(error)}") from error
             raise
-        count, unchanged, after = count + page.count, unchanged + len(page.unchanged), page.next
+        count, after = count + page.count, page.next
+        unchanged |= page.unchanged
+    example = next((f" {id_}: {reason}" for id_, reason in unchanged.items()), "")
     if not count:
         kind = "retrying" if retrying else state
-        raise Rejected(f"No {kind} run of {name} can be {what}{f' at the step {step}' if step else ''}.")
-    rest = f" {pluralize(unchanged, 'other')} could not be {what}." if unchanged else ""
+        raise Rejected(f"No {kind} run of {name} can be {what}{f' at the step {step}' if step else ''}.{example}")
+    rest = f" {pluralize(len(unchanged), 'other')} could not be {what}.{example}" if unchanged else ""
     return f"{what.capitalize()} {pluralize(count, 'run')} of {name}.{rest}"
 
 
@@ -321,6 +335,15 @@ ACTS: Final[Mapping[str, Act]] = {
         "Its function goes on with the code that runs now. Steps that are done are not repeated.",
         "Retry", ("service", "run"), _job_page, _retry_workflow, "{run}",
     ),
+    "rerun-workflow": Act(
+        "Retry workflow {run} from {from_step}?", _RERUNS, "Retry", ("service", "run", "from_step"), _job_page,
+        _rerun_workflow, "{run}", names_rivals=False, acceptance=_ACCEPTS_EFFECTS,
+    ),
+    "rerun-runs": Act(
+        "Retry all stuck runs of {workflow} from {from_step}?", _RERUNS, "Retry all",
+        ("service", "workflow", "from_step"), _workflow_page, partial(_change_runs, What.RETRIED, State.STUCK),
+        "runs of {workflow}", names_rivals=False, acceptance=_ACCEPTS_EFFECTS,
+    ),
     "cancel-workflow": Act(
         "Cancel workflow {run}?",
         "It begins no new steps, its children are cancelled, and its steps are undone. This can't be taken back.",
@@ -449,6 +472,9 @@ async def _form(desk: Desk, asked: Asked, what: str, act: Act, fields: Fields, n
             {**fields, "question": masked_text(question)},
         )
     who = asked.entered.by or cast(Visitor, asked.entered.visitor).name
+    if act.acceptance:
+        checkbox = el("input", type="checkbox", name="accept", value="yes")
+        notice = [notice, el("label", checkbox, f" {act.acceptance}")]
     return confirmation(act, fields, to=link("act", what), who=who, inputs=notice)
 
 
@@ -621,7 +647,8 @@ def _act(desk: Desk, what: str, given: Fields) -> tuple[Act, Fields]:
         raise not_found(f"There is no action {what!r}.")
     if missing := [name for name in act.names if not given.get(name)]:
         raise bad_request(f"The address lacks {listed(missing)}. Follow a link of the console.")
-    return act, {name: given[name] for name in act.names}
+    optional = ["accept"] if act.acceptance and given.get("accept") else []
+    return act, {name: given[name] for name in (*act.names, *optional)}
 
 
 def _told(title: str, told: str, address: str, label: str) -> Shown:

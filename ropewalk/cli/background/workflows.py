@@ -223,10 +223,13 @@ def _add_change(verb: str, path: str, *, done: str, help_: str) -> click.Command
         url: str,
         as_json: bool,
         accept: bool = False,
+        from_step: str | None = None,
     ) -> None:
         if (id_ is None) == (name is None) or (name is None and (step or state)):
             raise click.UsageError("Give either an ID, or --workflow with an optional --step and --state.")
-        body: Json = {"who": who, "why": why, **({"accept": True} if accept else {})}
+        body: dict[str, object] = {"who": who, "why": why, **({"accept": True} if accept else {})}
+        if from_step is not None:
+            body["from_step"] = from_step
         if id_ is not None:
             _WORKFLOWS.act(id_, verb, body, url=url, as_json=as_json)
             return
@@ -268,10 +271,15 @@ retry = _add_change(
     done="retried",
     help_="Let stuck runs go on with the code that the service has now.\n\n"
     "A run that has ended because a step used up its tries goes on too, if nothing was undone. Name it, or select "
-    "such runs with --state compensated. A run that is retrying makes its next attempt at once.",
+    "such runs with --state compensated. A run that is retrying makes its next attempt at once.\n\n"
+    "With --from, stuck or completed runs discard a step and all later ones, and run them again with new keys.",
 )
+click.option("--from", "from_step", metavar="STEP", help="Run this step and all later ones again.")(retry)
 click.option(
-    "--accept", is_flag=True, help="Let the code drop a step in doubt or an undo, or change an undo's arguments."
+    "--accept",
+    is_flag=True,
+    help="Let the code drop a step in doubt or an undo, or change an undo's arguments. With --from: let steps that "
+    "had an effect run again.",
 )(retry)
 abandon = _WORKFLOWS.action(
     workflow, "abandon", "End a stuck run as it is. Nothing more is called, and nothing is undone."

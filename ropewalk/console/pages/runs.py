@@ -234,7 +234,7 @@ def _timeline(
         label = f"begins after {_duration(step.began_ns - first_ns)}"
         took = _duration((step.ended_ns or last_ns) - step.began_ns)
         return (
-            joined([masked_text(step.name), _doer(service, step)]),
+            joined([masked_text(step.name), _doer(service, step), _reruns(service, view, step)]),
             joined(
                 [
                     el("span", step.state, class_="state bad" if step.state in _BAD else "state"),
@@ -263,6 +263,23 @@ def _doer(service: str, step: TimedStep) -> Markup | None:
     return el("small", "child ", run_link(service, step.child)) if step.child else None
 
 
+def _reruns(service: str, view: View, step: TimedStep) -> Markup | None:
+    """Return the links that retry a run, and all stuck ones of its workflow, from a step."""
+    run = view.summary
+    is_stuck = run.state is State.STUCK and not run.why
+    has_ended = run.state is State.COMPLETED or (run.state is State.COMPENSATED and view.failed_step)
+    is_possible = is_stuck or (has_ended and not view.parent and view.number == view.last_number)
+    # A link would show a name that is masked.
+    if not is_possible or step.state in (What.DISCARDED, What.SIGNALLED) or masked_text(step.name) != step.name:
+        return None
+    address = link("act", "rerun-workflow", service=service, run=run.id, from_step=step.name)
+    links: list[Child] = [el("a", "Retry from here…", href=address, data_ask=True)]
+    if is_stuck:
+        address = link("act", "rerun-runs", service=service, workflow=run.workflow, from_step=function_of(step.name))
+        links += [" · ", el("a", "all stuck runs…", href=address, data_ask=True)]
+    return el("small", links)
+
+
 def _history(journal: Sequence[Happened], steps: Sequence[TimedStep], now_ns: int) -> Markup:
     """Return the run's own journal entries, and the failed attempts of all its steps, in the order of time."""
     lines = [
@@ -271,7 +288,7 @@ def _history(journal: Sequence[Happened], steps: Sequence[TimedStep], now_ns: in
         for each in step.failures
     ]
     for entry in journal:
-        if not entry.step or entry.what is What.STUCK:
+        if entry.what is What.STUCK or not (entry.step or entry.what is What.DISCARDED):
             title = f"{entry.what.capitalize()} by {entry.who}" if entry.who else entry.what.capitalize()
             kind = "bad" if entry.what is What.STUCK else "person" if entry.who else ""
             lines.append((entry.time_ns, title, "" if entry.what is What.STARTED else entry.why, kind))

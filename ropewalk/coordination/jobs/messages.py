@@ -322,11 +322,15 @@ class AppendItems(msgspec.Struct, frozen=True, tag="stream_append", omit_default
     reply_to: _Log = ""
 
 
-class DropStream(msgspec.Struct, frozen=True, tag="stream_drop", gc=False):
-    """Since version 9: delete the stream of a workflow's run. That of a job is deleted with it."""
+class DropStream(msgspec.Struct, frozen=True, tag="stream_drop", omit_defaults=True, gc=False):
+    """Since version 9: delete the stream of a workflow's run. That of a job is deleted with it.
+
+    With `steps`, only their items are withdrawn.
+    """
 
     queue: _Name
     id: _Id
+    steps: list[str] | None = None
 
 
 A_COMMAND: Final = "a command"

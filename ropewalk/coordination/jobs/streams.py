@@ -13,6 +13,7 @@ Promise:    the items since the last reset are those of each step's newest attem
 Checked by: tests/coordination/jobs/test_streams.py
 """
 
+from collections.abc import Container, Iterable
 from typing import Final
 
 import msgspec
@@ -88,7 +89,7 @@ def append(store: OrderedStore, command: AppendItems, *, job_number: int, now_ns
         return SUPERSEDED
     if order > writer.order:
         if writer.count:
-            _withdraw(store, prefix, head, command.step, writer.count)
+            _withdraw(store, prefix, head, {command.step}, writer.count)
         writer = Writer(order)
     items, refusal = command.items[writer.count - command.offset :], None
     size = sum(map(len, items))
@@ -108,6 +109,20 @@ def drop(store: OrderedStore, queue: str, id_: str) -> None:
     if store.get(prefix := _prefix(queue, id_)) is not None:
         for key in [key for key, _ in store.items(prefix, prefix + _END)]:
             store.delete(key)
+
+
+def withdraw(store: OrderedStore, queue: str, id_: str, steps: Iterable[str]) -> None:
+    """Withdraw the items of steps that a run has discarded."""
+    if (row := store.get(prefix := _prefix(queue, id_))) is None:
+        return
+    head, counts = _HEADS.decode(row), {}
+    for step in steps:
+        if (row := store.get(key := prefix + _WRITERS + checksum(step.encode()))) is not None:
+            counts[step] = _WRITER_ROWS.decode(row).count
+            store.delete(key)
+    if count := sum(counts.values()):
+        _withdraw(store, prefix, head, counts, count)
+        store.put(prefix, _ENCODE(head))
 
 
 def page(store: OrderedStore, query: GetItems) -> ItemPage:
@@ -137,8 +152,8 @@ def _add(store: OrderedStore, prefix: bytes, head: Head, chunk: Chunk) -> None:
     store.put(prefix + _CHUNKS + head.count.to_bytes(8), _ENCODE(chunk))
 
 
-def _withdraw(store: OrderedStore, prefix: bytes, head: Head, step: str, count: int) -> None:
-    """Remove a step's `count` items, and close the gaps among those of concurrent steps."""
+def _withdraw(store: OrderedStore, prefix: bytes, head: Head, steps: Container[str], count: int) -> None:
+    """Remove the `count` items of some steps, and close the gaps among those of concurrent steps."""
     head.reset()
     kept, stop = [], prefix + _CHUNKS + _END
     while count and (rows := store.page(prefix + _CHUNKS, stop, limit=_PAGE_ROWS, reverse=True)):
@@ -148,7 +163,7 @@ def _withdraw(store: OrderedStore, prefix: bytes, head: Head, step: str, count: 
             store.delete(key)
             head.count -= len(chunk.items)
             head.size -= sum(map(len, chunk.items))
-            if chunk.step == step:
+            if chunk.step in steps:
                 count -= len(chunk.items)
             else:
                 kept.append(chunk)

@@ -192,8 +192,12 @@ class Transitions:
                 return self._poll(command)
             case messages.AppendItems():
                 return self._append_items(command)
-            case messages.DropStream(name, id_):
-                streams.drop(self._store, name, id_)
+            case messages.DropStream(name, id_, steps):
+                if steps is None:
+                    streams.drop(self._store, name, id_)
+                else:
+                    streams.withdraw(self._store, name, id_, steps)
+                    self.events.append(Event("stream_changed", f"{messages.ITEMS}{id_}"))
                 return Changed(1)
             case messages.NoteArchived(position):
                 return Changed(self._review_holds(position))

@@ -61,6 +61,7 @@ from ropewalk.coordination.workflows.messages import (
     Refused,
     decode_activation,
     job_id,
+    marked_step,
     queue_name,
 )
 from ropewalk.coordination.workflows.replay import (
@@ -592,6 +593,8 @@ class _Run:
 
         if not self._is_gone:
             self._notes += 1
+            if what is not What.CHILD_STARTED and (ask := self._replay.asked.get(step)) and ask.is_repeatable:
+                fields["is_repeatable"] = True
             note = Note(
                 self._id, self._activation.number, what, step, value, digest, why, began_ns=self._activation.began_ns,
                 attempt=self._attempt, stamp=stamp, has_shared_number=self._has_shared_number, **fields,
@@ -691,7 +694,9 @@ class _Run:
             if ask.is_cancelled or not self._may_try():
                 return None if self._replay.misfit else (What.REFUSED, b"", self._why_not_begun())
         try:
-            result = await self._workers.call(direct.attempt, job_id(self._id, incarnation, f"step/{ask.name}"))
+            result = await self._workers.call(
+                direct.attempt, job_id(self._id, incarnation, f"step/{self._marked(ask)}")
+            )
             return What.DONE, _checked(result, what.function, ask.name), ""
         except Exception as error:  # noqa: BLE001 - the job meets the same fault, and reports it
             if isinstance(error, Failed) or not isinstance(error, Rejected):
@@ -896,15 +901,18 @@ class _Run:
 
     def _step_for(self, ask: StepRequest, *, undoes: bool) -> Step:
         """Return `this_step()` for a step that is called here, or for its undo."""
-        prefix, node = self._key_prefix(ask), cast(ServiceHandle, self._node)
-        key = f"{prefix}/{ask.name}"
+        prefix, name, node = self._key_prefix(ask), self._marked(ask), cast(ServiceHandle, self._node)
+        key = f"{prefix}/{name}"
         call = f"{self._journal.name}\n{self._activation.began_ns}\n{undoes}\n{key}"
-        identity = StepIdentity(self._id, self._incarnation, ask.name, undoes)
+        identity = StepIdentity(self._id, self._incarnation, name, undoes)
         if not undoes:
             return Step(key, node, call, None, identity, None, self._share_number)
-        own_key = f"{prefix}/undo:{ask.name}" if self._replay.has_undo_keys else key
+        own_key = f"{prefix}/undo:{name}" if self._replay.has_undo_keys else key
         read_result = partial(self._replay.result_of, ask.what, ask.done)
         return Step(own_key, node, call, self._key_of(ask), identity, read_result, self._share_number)
+
+    def _marked(self, ask: StepRequest) -> str:
+        return marked_step(ask.name, self._replay.reruns.get(ask.name, 0))
 
     def _key_prefix(self, ask: StepRequest) -> str:
         if self._activation.is_successor:
@@ -916,10 +924,10 @@ class _Run:
         function, incarnation = cast(Do, ask.what).function, self._incarnation or self._activation.began_ns
         match function.target if isinstance(function, Call) and self._workflow.terms else None:
             case Enqueue():
-                return job_id(self._id, incarnation, f"step/{ask.name}")
+                return job_id(self._id, incarnation, f"step/{self._marked(ask)}")
             case Child():
-                return child_id(self._id, incarnation, ask.name)
-        return f"{self._key_prefix(ask)}/{ask.name}"
+                return child_id(self._id, incarnation, self._marked(ask))
+        return f"{self._key_prefix(ask)}/{self._marked(ask)}"
 
     def _share_number(self) -> None:
         self._has_shared_number = True

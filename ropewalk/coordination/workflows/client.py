@@ -8,6 +8,7 @@ Promise:    the same id starts one run; a run that was started goes on whatever 
 Checked by: tests/coordination/workflows/test_client.py
 """
 
+import asyncio
 from collections.abc import Callable, Mapping
 from operator import attrgetter
 from typing import Final, Literal, cast
@@ -32,19 +33,21 @@ from ropewalk.coordination.workflows.messages import (
     ListRuns,
     Operate,
     Refused,
+    Rerun,
     Start,
     Summary,
     View,
 )
 from ropewalk.coordination.workflows.state import RunTerms, State, What
-from ropewalk.core.codec import encode_value
+from ropewalk.core.codec import checksum, encode_value
 from ropewalk.core.limits import DEADLINE_DEFAULT_S
+from ropewalk.core.machine import NO_ID
 from ropewalk.core.old_marks import without_type_stamp
 from ropewalk.errors import invalid
 from ropewalk.http.companions import ANYBODY, ask_as, call_companion, list_all, list_by_id, not_refused
 from ropewalk.http.endpoints import CallOptions
 from ropewalk.http.problems import Problem
-from ropewalk.runtime.arguments import check_deadline
+from ropewalk.runtime.arguments import as_request_id, check_deadline
 from ropewalk.runtime.extensions import ExtensionKey
 from ropewalk.runtime.handles import ServiceHandle
 
@@ -65,8 +68,11 @@ _RUNS: Final = RunClient(
     made_by="with_workflows",
     summary=Summary,
     ended=(State.COMPLETED, State.COMPENSATED, State.STUCK, State.ABANDONED),
-    conflicts=("ended", "answered", "not_stuck", "not_paused", "not_running"),
+    conflicts=("ended", "answered", "not_stuck", "not_paused", "not_running", "active", "unfinished", "has_effects"),
 )
+
+_PARKING_PAUSES_S: Final = (0.02, 0.1, 0.4, 1.0, 2.0)
+"""The pauses of a retry from a step, while the worker of a run that has just got stuck is still leaving it."""
 
 
 async def start(
@@ -209,14 +215,41 @@ async def cancel(node: ServiceHandle, id_: str, *, who: str, why: str = "", call
 
 
 async def retry(
-    node: ServiceHandle, id_: str, *, who: str, why: str = "", caller: CallOptions = ANYBODY, accept: bool = False
+    node: ServiceHandle,
+    id_: str,
+    *,
+    who: str,
+    why: str = "",
+    caller: CallOptions = ANYBODY,
+    accept: bool = False,
+    from_step: str | None = None,
 ) -> Summary:
     """Continue a run with the current code: a stuck one, or one that a failed step has ended with nothing undone.
 
     With `accept`, the code may drop a step whose outcome is unknown, or undo one with other arguments.
     For a run with a retrying step, this ends the pause.
+
+    With `from_step`, a stuck or completed run discards that step and all later ones, and runs them with new keys. If
+    one of them may have had an effect, that needs `accept`.
     """
+    if from_step is not None:
+        reply = await submit_rerun(_RUNS.companion(node), Rerun(id_, from_step, who, why, accept), caller)
+        return cast(Summary, not_refused(reply, caller.request_id, conflicts=_RUNS.conflicts))
     return await _RUNS.call(node, Operate(id_, What.RETRIED, who, why, accepts=accept or msgspec.UNSET), caller)
+
+
+async def submit_rerun(journal: ServiceHandle, command: Rerun, caller: CallOptions) -> object:
+    """Submit a retry from a step, and return the reply. It waits a few seconds for the run's worker to leave it."""
+    reply = await call_companion(journal, command, caller)
+    for pause_s in _PARKING_PAUSES_S:
+        if not (isinstance(reply, Refused) and reply.reason == "active"):
+            break
+        await asyncio.sleep(pause_s)
+        if (request_id := as_request_id(caller.request_id)) != NO_ID:
+            # The refusal is stored under the last id. A repeated request derives the same ids.
+            caller = msgspec.structs.replace(caller, request_id=checksum(request_id))
+        reply = await call_companion(journal, command, caller)
+    return reply
 
 
 async def abandon(

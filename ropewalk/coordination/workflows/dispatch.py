@@ -134,6 +134,7 @@ def _activated(id_: str, run: QueuedRun, settings: WorkflowSettings, now_ns: int
     arguments = Activation(
         id_, run.began_ns, run.activation, now_ns, run.trace, run.is_successor, version, bool(run.queued),
         has_large_values=run.has_large_values, run_number=run.number, has_backlog=run.backlog is not None,
+        is_rerun=run.is_rerun,
     ).encoded()  # fmt: skip
     queue = queue_settings(run.workflow)
     job = Enqueue(
@@ -155,18 +156,20 @@ def parked(id_: str, run: QueuedRun, ended: JobEnded, now_ns: int, version: int)
     return run, [At(now_ns + report.wake_in_ns, Wake(id_, run.began_ns, run.activation))] if report.wake_in_ns else []
 
 
-def delegated(id_: str, run: QueuedRun, note: Note, settings: WorkflowSettings) -> tuple[str, list[Effect]]:
-    """Return the id of the job or child that a note asks for, and the messages that start it."""
+def delegated(
+    id_: str, run: QueuedRun, note: Note, marked: str, settings: WorkflowSettings
+) -> tuple[str, list[Effect]]:
+    """Return the id of the job or child of a note's `marked` step, and the messages that start it."""
     effects: list[Effect]
     if note.job is not None:
         role = "step" if note.what is not What.UNDO_ENQUEUED else "undo" if run.version else f"undo{note.serial}"
-        other = job_id(id_, run.incarnation, f"{role}/{note.step}")
+        other = job_id(id_, run.incarnation, f"{role}/{marked}")
         effects = [Send("", replace(note.job, id=other, reply_to=settings.own.log_of(id_)), at=settings.queue)]
         if note.serial and role in ("step", "undo"):
             # A retry has the id of the failed job, since that is its idempotency key.
             effects.insert(0, Send("", RemoveJobs([other]), at=settings.queue))
     else:
-        other = child_id(id_, run.incarnation, note.step)
+        other = child_id(id_, run.incarnation, marked)
         stamp, terms = note.stamp or msgspec.UNSET, note.terms or msgspec.UNSET
         effects = [Send(other, StartChild(other, note.child, note.value, id_, run.began_ns, note.step, stamp, terms))]
     # The activation had not heard of the cancellation yet.

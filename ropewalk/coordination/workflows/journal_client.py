@@ -45,8 +45,7 @@ from ropewalk.runtime.operations import DEADLINE_PARAMETER
 _NUMBERS: Final = msgspec.msgpack.Decoder(int | Refused)
 _NOT_FROM_WORKERS: Final = frozenset({
     What.SLEPT, What.ANSWERED, What.TIMED_OUT, What.PAUSED, What.RESUMED, What.CANCELLED, What.RETRIED,
-    What.SIGNALLED,
-    What.ABANDONED,
+    What.SIGNALLED, What.ABANDONED, What.DISCARDED,
 })  # fmt: skip
 _REPEATED: Final = frozenset({What.ATTEMPT_FAILED, What.UNDO_FAILED, What.UNDO_ENQUEUED})
 _PAUSES_S: Final = (AGAIN_S[0], 0.1, AGAIN_S[1])

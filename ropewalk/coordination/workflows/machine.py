@@ -6,7 +6,7 @@
 
 The machine knows nothing about the functions: workers run them, one activation of a run at a time, and record the
 results here. Late notes of an earlier activation are refused. `dispatch` has what follows from each change.
-This module routes each command to its rules, in `starts`, `steps`, `signals` and `operator_actions`.
+This module routes each command to its rules, in `starts`, `steps`, `signals`, `operator_actions` and `reruns`.
 
 Version 1 (release 0.2.0) had no activations: one node ran all functions, fenced by the partition's term.
 
@@ -63,6 +63,7 @@ from ropewalk.coordination.workflows.messages import (
     Query,
     Refused,
     ReportOvertaken,
+    Rerun,
     SettleStart,
     Start,
     StartChild,
@@ -74,6 +75,7 @@ from ropewalk.coordination.workflows.messages import (
 )
 from ropewalk.coordination.workflows.operator_actions import mark_dropped, operate
 from ropewalk.coordination.workflows.queries import answer, check, listed_ids
+from ropewalk.coordination.workflows.reruns import rerun
 from ropewalk.coordination.workflows.rule_versions import VERSION
 from ropewalk.coordination.workflows.run_entries import (
     SUPERSEDED,
@@ -116,6 +118,7 @@ from ropewalk.coordination.workflows.state import (
     home_of,
     journal_from,
     queued_names,
+    reruns_of,
 )
 from ropewalk.coordination.workflows.steps import apply_note, incident_in, job_ended, step_ended, with_late_effect
 from ropewalk.core import keyed
@@ -512,13 +515,15 @@ def _changed(
             return mark_dropped(state, command, now_ns, settings)
         case Operate() as command:
             return operate(state, command, now_ns, settings or entry.settings)
+        case Rerun() as command if settings is not None and entry.version >= rules.RUNS_ARE_RERUN:
+            return rerun(state, command, now_ns, settings)
         case Lead():
             return _lead(state)
-        case TimeOver(id_, began_ns, step, what, deadline_ns):
+        case TimeOver(id_, began_ns, step, what, deadline_ns, reruns):
             run = run_in(state, id_)
             if run is None or run.began_ns != began_ns or run.ended_ns is not None:
                 return Applied(None)
-            if is_over(state, id_, run, what, step):
+            if is_over(state, id_, run, what, step) or reruns != reruns_of(state, id_, run, step):
                 return Applied(None)
             changes = {"waits": run.waits - 1} if what is What.TIMED_OUT else {}
             keeps_deadline = (
@@ -583,7 +588,10 @@ class WorkflowMachine(keyed.KeyedMachine[Value, Command | Timer | Message, Query
         run = run_in(self._state, timer.id)
         if run is None or run.began_ns != timer.began_ns or run.ended_ns is not None:
             return False
-        return isinstance(timer, Wake) or not is_over(self._state, timer.id, run, timer.what, timer.step)
+        if isinstance(timer, Wake):
+            return True
+        is_current = timer.reruns == reruns_of(self._state, timer.id, run, timer.step)
+        return is_current and not is_over(self._state, timer.id, run, timer.what, timer.step)
 
     @property
     def incident_count(self) -> Value | None:

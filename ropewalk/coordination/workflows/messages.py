@@ -57,6 +57,16 @@ def run_of_job(job: str) -> str | None:
     return job.split("/", 2)[1] if job.startswith(JOB_PREFIX) else None
 
 
+def marked_step(step: str, reruns: int) -> str:
+    """Return a step's name in its keys and ids, once it was discarded so often. No function's name begins with #."""
+    return f"#r{reruns}/{step}" if reruns else step
+
+
+def unmarked_step(name: str) -> str:
+    """Return the step that has this `marked_step`."""
+    return name.partition("/")[2] if name.startswith("#r") else name
+
+
 def function_of(step: str) -> str:
     """Return a step's name without its key or number."""
     return step.partition("/")[0].partition("#")[0]
@@ -132,6 +142,20 @@ class Operate(msgspec.Struct, frozen=True, tag="workflow_operate", gc=False):
     if_state: State | msgspec.UnsetType = msgspec.UNSET
 
 
+class Rerun(msgspec.Struct, frozen=True, tag="workflow_rerun", omit_defaults=True, gc=False):
+    """Retry a run from a `step`, or from the first step of the function with that name: see `reruns`.
+
+    Unless it `accepts` that, no step that may have had an effect is discarded. For `if_state`, see `Operate`.
+    """
+
+    id: str
+    step: str
+    who: str
+    why: str = ""
+    accepts: bool = False
+    if_state: State | None = None
+
+
 class DiscardIncidents(msgspec.Struct, frozen=True, tag="workflow_discard_incidents", gc=False):
     """Delete the incidents of a run's id that have these `cursors`, or all. The reply is their number."""
 
@@ -201,6 +225,8 @@ class Note(msgspec.Struct, frozen=True, tag="workflow_note", omit_defaults=True,
     """Since version 12: this continuation makes incidents of the unread signals whose names are not queued."""
     reads_backlog: bool = False
     """Since version 13: this continuation's worker knows the `backlog`. One of release 0.8.0 doesn't."""
+    is_repeatable: bool = False
+    """Since version 14: see `Entry.repeatable`."""
 
 
 class Activation(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
@@ -218,9 +244,12 @@ class Activation(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     has_large_values: bool = False
     run_number: int = 1
     has_backlog: bool = False
+    is_rerun: bool = False
 
     def encoded(self) -> bytes:
         """Return the JSON. It is wrapped, so that workers that would misread the run don't get it, or fail."""
+        if self.is_rerun:
+            return msgspec.json.encode([14, self])
         if self.has_backlog:
             return msgspec.json.encode([12, self])
         if self.has_large_values or self.run_number > 1:
@@ -285,6 +314,8 @@ class TimeOver(msgspec.Struct, frozen=True, tag="workflow_time_over", omit_defau
     step: str
     what: What
     due_ns: int = 0
+    reruns: int = 0
+    """How often its step had been discarded when it was set."""
 
 
 class ConfirmTimer(msgspec.Struct, frozen=True, tag="workflow_confirm_timer", gc=False):
@@ -544,12 +575,12 @@ class JournalPage(msgspec.Struct, frozen=True, gc=False):
 
 Reason = Literal[
     "unknown", "bad_id", "bad_input", "bad_words", "id_used", "full", "ended", "answered", "too_large", "too_many",
-    "not_stuck", "not_paused", "not_running", "superseded",
+    "not_stuck", "not_paused", "not_running", "superseded", "active", "unfinished", "has_effects",
 ]  # fmt: skip
 
 Command = (
     Start | StartWithOptions | Answer | Operate | Lead | Note | Adopt | HoldTimeouts | ConfirmTimer | SettleStart
-    | DiscardIncidents
+    | DiscardIncidents | Rerun
 )  # fmt: skip
 Timer = TimeOver | Forget | Wake | ExpireUnclaimed | ReportOvertaken | ForgetIncident | ForgetHistory
 Message = JobEnded | StartChild | ChildEnded | StreamBegun

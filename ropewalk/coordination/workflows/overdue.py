@@ -14,7 +14,17 @@ from typing import Final, cast
 
 from ropewalk.coordination.workflows.messages import Answer, ConfirmTimer, ReportOvertaken, TimeOver
 from ropewalk.coordination.workflows.signal_queues import WAIT_MARK
-from ropewalk.coordination.workflows.state import OVERDUE_KEYS, Entry, Overdue, Run, Unclaimed, Value, What, entry_key
+from ropewalk.coordination.workflows.state import (
+    OVERDUE_KEYS,
+    Entry,
+    Overdue,
+    Run,
+    Unclaimed,
+    Value,
+    What,
+    entry_key,
+    reruns_of,
+)
 from ropewalk.core.attention import STALLED_S, Finding
 from ropewalk.core.codec import checksum, encode_value
 from ropewalk.core.dead_letters import SETTLE_BY_HAND
@@ -33,20 +43,22 @@ def defer(state: Mapping[str, Value], timer: TimeOver, now_ns: int) -> Applied[V
     """Store a timer that has fired, until it is confirmed."""
     begun = cast(Entry, state[entry_key(timer.id, "begin", timer.step)])
     stored = Overdue(timer.id, timer.began_ns, timer.step, timer.what, timer.due_ns or now_ns, begun.number)
-    return Applied(None, {_key(timer.id, timer.step): stored}, [Publish("workflow_overdue", SUBJECT, None)])
+    return Applied(None, {key_of(timer.id, timer.step): stored}, [Publish("workflow_overdue", SUBJECT, None)])
 
 
 def take(state: Mapping[str, Value], command: ConfirmTimer) -> tuple[str, TimeOver] | None:
     """Return the key and the timer that a command confirms, or None if that has happened already."""
-    stored = state.get(key := _key(command.id, command.step))
+    stored = state.get(key := key_of(command.id, command.step))
     if not isinstance(stored, Overdue) or stored.began_ns != command.began_ns:
         return None
-    return key, TimeOver(stored.id, stored.began_ns, stored.step, stored.what, command.due_ns)
+    run = state.get(stored.id)
+    reruns = reruns_of(state, stored.id, run, stored.step) if isinstance(run, Run) else 0
+    return key, TimeOver(stored.id, stored.began_ns, stored.step, stored.what, command.due_ns, reruns)
 
 
 def is_late(state: Mapping[str, Value], id_: str, name: str, given_ns: int) -> bool:
     """Return True if a wait is overdue, and an answer at this time has missed its deadline."""
-    stored, run = state.get(_key(id_, name)), state.get(id_)
+    stored, run = state.get(key_of(id_, name)), state.get(id_)
     return (
         isinstance(stored, Overdue)
         and isinstance(run, Run)
@@ -126,6 +138,7 @@ def stall_finding(journal: str, *, excused_s: int = 0, progress: object = None) 
     )
 
 
-def _key(id_: str, step: str) -> str:
+def key_of(id_: str, step: str) -> str:
+    """Return the key of a step's overdue timer."""
     # The first id keeps a run's timers together, and `home_of` reads the last.
     return f"{OVERDUE_KEYS}{id_}/{step}/{id_}"

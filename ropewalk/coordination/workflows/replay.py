@@ -53,6 +53,7 @@ from ropewalk.coordination.workflows.state import (
     What,
     as_json,
     terms_in,
+    times_discarded,
 )
 from ropewalk.core.codec import checksum, decode_value, encode_value
 from ropewalk.core.signatures import signature_of
@@ -226,6 +227,14 @@ class StepRequest:
         return (self.args, self.what.kwargs) if isinstance(self.what, Do) else ()
 
     @property
+    def is_repeatable(self) -> bool:
+        """True for a function or a job without an undo. Nothing says that running it again would do harm."""
+        what = self.what
+        if not isinstance(what, Do) or what.undo is not None:
+            return False
+        return not (isinstance(what.function, Call) and what.function.is_deduplicated)
+
+    @property
     def lost_undo(self) -> str:
         """A message if the step began with an undo that the code no longer has, else an empty string."""
         if self.had_undo and isinstance(self.what, Do) and self.what.undo is None:
@@ -265,6 +274,8 @@ class Replay:
         self.receipts: dict[tuple[str, bool], bytes] = {}
         """The receipts of those attempts. Unlike `failures`, they outlast an operator's retry."""
         self.undoing: set[str] = set()
+        self.reruns: dict[str, int] = {}
+        """How often an operator has discarded each step."""
         self.serial = 0
         self.has_undo_keys = True
         self.compares_arguments = True
@@ -427,6 +438,10 @@ class Replay:
                 self._mismatch(f"The run is being undone ({entry.why}), but the code here does not refuse it.")
             case What.COMPENSATING:
                 self._is_compensating = True
+            case What.DISCARDED:
+                if times := times_discarded(entry):
+                    self.reruns[entry.step] = times
+                return
             case _:
                 return
         self._go_on()

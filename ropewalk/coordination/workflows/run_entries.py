@@ -145,12 +145,16 @@ def entry_writes(
     slot: str = "",
     stamp: bytes = b"",
     arrival: Arrival | msgspec.UnsetType = msgspec.UNSET,
+    is_repeatable: bool = False,
     changes: Mapping[str, object] = {},
 ) -> Writes:
     """Return the writes for the next journal entry and the updated run."""
     number = run.entries + 1
     key = entry_key(id_, slot or SLOTS.get(what) or str(number), step)
-    entry = Entry(number, what, step, now_ns, value, digest, why, who, run.last, stamp or msgspec.UNSET, arrival)
+    entry = Entry(
+        number, what, step, now_ns, value, digest, why, who, run.last, stamp or msgspec.UNSET, arrival,
+        is_repeatable or msgspec.UNSET,
+    )  # fmt: skip
     return {key: entry, id_: msgspec.structs.replace(run, entries=number, last=key, changed_ns=now_ns, **changes)}
 
 

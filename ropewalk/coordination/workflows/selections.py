@@ -4,16 +4,18 @@ Promise:    a pass changes each run once, and only if it is still in the selecte
 Checked by: tests/app/node/effects/test_operating.py
 """
 
+import asyncio
+from collections.abc import Awaitable
 from typing import Annotated, Final
 
 import msgspec
 
-from ropewalk.coordination.workflows.client import SUFFIX, workflows
+from ropewalk.coordination.workflows.client import SUFFIX, submit_rerun, workflows
 from ropewalk.coordination.workflows.limits import WORDS_CHARS_MAX
-from ropewalk.coordination.workflows.messages import Listed, Operate, Refused
+from ropewalk.coordination.workflows.messages import Listed, Operate, Refused, Rerun
 from ropewalk.coordination.workflows.state import State, What
 from ropewalk.core.machine import NO_ID
-from ropewalk.errors import NotAccepted
+from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.host.tasks import open_tasks
 from ropewalk.http.companions import call_companion, companion_of
 from ropewalk.http.endpoints import CallOptions
@@ -21,11 +23,14 @@ from ropewalk.runtime.handles import ServiceHandle
 
 _PAGE_RUNS: Final = 200
 
+_OVERLOAD_PAUSE_S: Final = 0.2
+"""The runs of one page go on at once, and may overload their partition just as the next page begins."""
+
 
 class RunSelection(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The runs of a `workflow` in one `state`, optionally only those that have failed at a `step`.
 
-    Pass a response's `next` as `after`, until that is null. `accept` is as for the retry of one run.
+    Pass a response's `next` as `after`, until that is null. `accept` and `from_step` are as for the retry of one run.
     In place of a state, `retrying` selects the runs with a step that has failed, and will try again.
     """
 
@@ -37,6 +42,7 @@ class RunSelection(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     accept: bool = False
     after: str = ""
     retrying: bool = False
+    from_step: str | None = None
 
     def includes(self, run: Listed) -> bool:
         """Return True for a selected run. Of the compensated ones, only those that can be retried count."""
@@ -54,20 +60,34 @@ class RunsChanged(msgspec.Struct, frozen=True):
 
 async def change_runs(node: ServiceHandle, what: What, selection: RunSelection, terms: CallOptions) -> RunsChanged:
     """Retry or cancel the selected runs of one page."""
+    if selection.from_step is not None and what is not What.RETRIED:
+        raise Rejected("Only a retry takes `from_step`. To select the runs that have failed at a step, use `step`.")
     journal, terms = (
         companion_of(node, SUFFIX, made_by="with_workflows"),
         msgspec.structs.replace(terms, request_id=NO_ID),
     )
     state = None if selection.retrying else selection.state
     runs = await workflows(node, state=state, after=selection.after, limit=_PAGE_RUNS, retrying=selection.retrying)
+    gives_up_s = asyncio.get_running_loop().time() + terms.left_s / 2
+
+    def submit(run: Listed) -> Awaitable[object]:
+        who, why, accepts = selection.who, selection.why, selection.accept
+        if selection.from_step is None:
+            return call_companion(
+                journal, Operate(run.id, what, who, why, accepts=accepts, if_state=run.state), terms
+            )
+        return submit_rerun(journal, Rerun(run.id, selection.from_step, who, why, accepts, run.state), terms)
 
     async def refusal_of(run: Listed) -> str:
-        command = Operate(run.id, what, selection.who, selection.why, accepts=selection.accept, if_state=run.state)
-        try:
-            reply = await call_companion(journal, command, terms)
-        except NotAccepted as error:
-            return str(error)
-        return reply.detail if isinstance(reply, Refused) else ""
+        while True:
+            try:
+                reply = await submit(run)
+            except NotAccepted as error:
+                if asyncio.get_running_loop().time() >= gives_up_s:
+                    return str(error)
+                await asyncio.sleep(_OVERLOAD_PAUSE_S)
+            else:
+                return reply.detail if isinstance(reply, Refused) else ""
 
     async with open_tasks() as tasks:
         refusals = {run.id: tasks.create_task(refusal_of(run)) for run in runs if selection.includes(run)}

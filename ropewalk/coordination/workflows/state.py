@@ -61,6 +61,7 @@ class What(StrEnum):
     SIGNALLED = "signalled"
     RECEIVED = "received"
     CONTINUED = "continued"
+    DISCARDED = "discarded"
 
 
 SLOTS: Final = {
@@ -98,7 +99,8 @@ class Entry(msgspec.Struct, frozen=True, tag="entry", gc=False):
     a timeout's deadline, or a start's `RunTerms`. `why` is the reason for a step's refusal or an operator's action.
     `who` is an operator, or the id of a step's job or child. `before` is the key of the previous entry.
 
-    The `digest` of a queued signal has its `missed_waits`, and that of its receipt the signal's `number`.
+    The `digest` of a queued signal has its `missed_waits`, and that of its receipt the signal's `number`. For that of
+    a discarded entry, see `times_discarded`.
     """
 
     number: int
@@ -114,6 +116,8 @@ class Entry(msgspec.Struct, frozen=True, tag="entry", gc=False):
     """How an app has written the `value`. A step without one names only its release, if another began the run."""
     arrival: Arrival | msgspec.UnsetType = msgspec.UNSET
     """Set in a signal that is or was in the `backlog`, or was copied to a run together with such a one."""
+    repeatable: bool | msgspec.UnsetType = msgspec.UNSET
+    """Set since version 14 if the step is known to be no command, to be no child, and to have no undo."""
 
     def arrival_in(self, run_number: int) -> Arrival:
         """Return the arrival of a signal in the journal of the run with this number."""
@@ -272,6 +276,8 @@ class QueuedRun(Run, frozen=True, tag="queued_run", omit_defaults=True, gc=False
     """The `digest` of the last `RepeatedStart` that was no conflict."""
     has_stream: bool = False
     """True if the job queue has items that its steps have yielded."""
+    is_rerun: bool = False
+    """True if its journal has discarded entries: see `reruns`."""
 
     @property
     def incarnation(self) -> int:
@@ -465,6 +471,27 @@ def state_of(value: Value) -> State | None:
 def entry_key(id_: str, slot: str, step: str) -> str:
     """Return the key of a journal entry. `slot` distinguishes the once-only entries of a step."""
     return f"{id_}{_SEPARATOR}{slot}{_SEPARATOR}{step}"
+
+
+def times_discarded(entry: Entry) -> int:
+    """Return how often a step had been discarded by then, if this is the first of its discarded entries. Else 0."""
+    return int.from_bytes(entry.digest) if entry.what is What.DISCARDED else 0
+
+
+def slot_of(entry: Entry) -> str:
+    """Return the slot of an entry that has no serial number."""
+    if times := times_discarded(entry):
+        return f"{What.DISCARDED}{times}"
+    return SLOTS.get(entry.what, str(entry.number))
+
+
+def reruns_of(state: Mapping[str, Value], id_: str, run: Run, step: str) -> int:
+    """Return how often a step of a run that has not ended was discarded."""
+    times = 0
+    if isinstance(run, QueuedRun) and run.is_rerun:
+        while entry_key(id_, f"{What.DISCARDED}{times + 1}", step) in state:
+            times += 1
+    return times
 
 
 def home_of(key: str) -> str | None:

@@ -20,7 +20,16 @@ from ropewalk.coordination.workflows import continuation, dispatch, incidents, s
 from ropewalk.coordination.workflows import rule_versions as rules
 from ropewalk.coordination.workflows.dispatch import WorkflowSettings
 from ropewalk.coordination.workflows.limits import ACTIVATION_TRIES, WORDS_CHARS_MAX
-from ropewalk.coordination.workflows.messages import Command, Message, Note, TimeOver, Timer, job_id
+from ropewalk.coordination.workflows.messages import (
+    Command,
+    Message,
+    Note,
+    TimeOver,
+    Timer,
+    job_id,
+    marked_step,
+    unmarked_step,
+)
 from ropewalk.coordination.workflows.run_entries import (
     SUPERSEDED,
     UNKNOWN,
@@ -51,6 +60,7 @@ from ropewalk.coordination.workflows.state import (
     entry_key,
     journal_from,
     queued_names,
+    reruns_of,
 )
 from ropewalk.core import keyed
 from ropewalk.core.effects import At, Effect, Send
@@ -126,23 +136,25 @@ def apply_note(
         case _:
             changes, is_told = {}, False
     effects: list[Effect] = []
-    other = ""
+    other, reruns = "", reruns_of(state, id_, run, step)
     if what in _DELEGATING and settings is not None and isinstance(run, QueuedRun):
-        other, effects = dispatch.delegated(id_, run, command, settings)
+        other, effects = dispatch.delegated(id_, run, command, marked_step(step, reruns), settings)
         changes = {"delegated": run.delegated + (what is not What.UNDO_ENQUEUED), "sticks": command.sticks}
     elif what is What.STEP_CANCELLED and settings is not None:
         changes = {"needs_version_9": True}
         if (begun := find_entry(state, id_, run, What.BEGUN, step)) and begun.what in _DELEGATING:
             effects = [dispatch.cancellation(id_, begun.what, begun.who, settings)]
         elif begun and begun.why == BEGUN_DIRECTLY and version >= rules.JOBS_AFTER_DIRECT_ATTEMPTS_ARE_CANCELLED:
-            job = job_id(id_, dispatch.queued(run).incarnation, f"step/{step}")
+            job = job_id(id_, dispatch.queued(run).incarnation, f"step/{marked_step(step, reruns)}")
             effects = [dispatch.cancellation(id_, What.ENQUEUED, job, settings)]
     elif what is What.REFUSED and command.is_doubtful and version >= rules.LATE_REFUSALS_ARE_MARKED:
         other = LATER_ATTEMPT
     elif command.wait_ns:
         over = What.SLEPT if what is What.SLEEPING else What.TIMED_OUT
         due_ns = now_ns + command.wait_ns
-        timer = TimeOver(id_, run.began_ns, step, over, due_ns if settings and settings.defers_timeouts else 0)
+        timer = TimeOver(
+            id_, run.began_ns, step, over, due_ns if settings and settings.defers_timeouts else 0, reruns
+        )
         effects = [At(due_ns, timer)]
     # A cancellation is final, and a parent goes on with its child's end.
     if command.failed_step and (what is What.STUCK or not (run.is_cancelled or dispatch.queued(run).parent)):
@@ -151,7 +163,7 @@ def apply_note(
         changes["has_shared_number"] = True
     writes = entry_writes(
         id_, run, what, now_ns, step=step, value=command.value, digest=command.digest, why=command.why, who=other,
-        slot=slot, stamp=command.stamp, changes=changes,
+        slot=slot, stamp=command.stamp, is_repeatable=command.is_repeatable, changes=changes,
     )  # fmt: skip
     if fetched:
         writes = {**fetched, **writes}
@@ -195,9 +207,13 @@ def job_ended(
     if not isinstance(run, QueuedRun) or began not in (str(run.began_ns), str(run.nonce or "")):
         return id_, Applied(None)
     if name:
-        applied = _step_job_ended(state, id_, run, name[0], ended, entry, is_undo=role != "step")
+        step = unmarked_step(name[0]) if run.is_rerun else name[0]
+        if run.ended_ns is None and name[0] != marked_step(step, reruns_of(state, id_, run, step)):
+            # An operator has retried the job of a discarded step.
+            return id_, Applied(None)
+        applied = _step_job_ended(state, id_, run, step, ended, entry, is_undo=role != "step")
         if role == "step" and (ended.state is JobState.DONE or ended.failures):
-            applied = with_late_effect(state, applied, id_, name[0], now_ns)
+            applied = with_late_effect(state, applied, id_, step, now_ns)
         return id_, applied
     error = ended.error.partition("\n")[0]
     if run.ended_ns is not None or not run.is_active or role != str(run.activation):

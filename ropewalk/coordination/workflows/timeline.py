@@ -99,14 +99,17 @@ class TimedStep(msgspec.Struct):
 def steps_of(journal: Iterable[Happened]) -> list[TimedStep]:
     """Return the steps of a journal (oldest entry first), in the order of their beginnings."""
     steps: dict[tuple[str, bool], TimedStep] = {}
-    signals: list[TimedStep] = []
+    others: list[TimedStep] = []
     failed_jobs: dict[str, Happened] = {}
     previous_ns = 0
     for entry in journal:
         what, time_ns = entry.what, entry.time_ns
         began_ns, previous_ns = time_ns if what in _BEGINNINGS else previous_ns or time_ns, time_ns
         if what is What.SIGNALLED:
-            signals.append(TimedStep(entry.step, time_ns, False, what.value, time_ns, entry.value, who=entry.who))
+            others.append(TimedStep(entry.step, time_ns, False, what.value, time_ns, entry.value, who=entry.who))
+        if what is What.DISCARDED and entry.step and not entry.why.startswith(tuple(_BEGINNINGS)):
+            error = "" if entry.why == What.DONE else entry.why
+            others.append(TimedStep(entry.step, began_ns, True, what.value, time_ns, entry.value, error, entry.who))
         if not entry.step or what not in (*_BEGINNINGS, *_ENDS, What.ATTEMPT_FAILED, What.UNDO_FAILED):
             continue
         name = f"undo {entry.step}" if what in _UNDOS else entry.step
@@ -131,4 +134,4 @@ def steps_of(journal: Iterable[Happened]) -> list[TimedStep]:
             step.job = entry.who
         elif what is What.CHILD_STARTED:
             step.child = entry.who
-    return sorted([*steps.values(), *signals], key=lambda step: step.began_ns)
+    return sorted([*steps.values(), *others], key=lambda step: step.began_ns)

@@ -10,6 +10,7 @@ from ropewalk.coordination.workflows.state import HAS_UNDO, LATER_ATTEMPT, RunTe
 from ropewalk.core.codec import encode_value
 from ropewalk.core.machine import Received
 from tests.coordination.workflows.test_dispatch import Runs, S
+from tests.coordination.workflows.test_reruns import rerun_sample
 
 DAY = 86_400 * S
 TERMS = RunTerms(reuse="new", is_keyed=True)
@@ -122,5 +123,6 @@ def sample() -> bytes:
     pay(runs, 60)
     enqueue(runs)
     runs.say(m.DiscardIncidents("r"))
+    rerun_sample(runs)
     log = [(batch, outcome.replies, outcome.sent, outcome.events) for batch, outcome in runs.log]
     return encode_value((log, middle, parts, runs.machine.digest()))
