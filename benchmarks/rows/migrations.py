@@ -39,6 +39,9 @@ def run(setting: Setting, *, rows: int, partitions: int = 1) -> Result:
     measures = list(_in_app(setting, rows, partitions))
     if partitions == 1:
         measures += _in_postgresql(setting, rows)
+        values, name = {each.name: each.value for each in measures}, f"{rows:,} orders, a conversion: duration"
+        ratio = values[name] / values[f"PostgreSQL, {name}"]
+        measures.append(Measure(f"{name}, against PostgreSQL", "times as long", ratio, False, 2, 1))
     return Result(measures)
 
 

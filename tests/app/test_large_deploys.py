@@ -244,7 +244,7 @@ def passing_table(*, is_ready=True, history=None, **backfill):
 
 @pytest.mark.parametrize(
     ("calls", "is_ready", "partitions", "step_ms", "pause_ms"),
-    [(1, True, 1, 8, 16), (1, True, 64, 2, 16), (1, True, 1, 900, 50), (0, True, 1, 8, 0), (1, False, 1, 8, 0)],
+    [(1, True, 1, 8, 2), (1, True, 64, 2, 2), (1, True, 1, 900, 6.25), (0, True, 1, 8, 0), (1, False, 1, 8, 0)],
 )
 def test_a_pass_pauses_only_for_callers_who_do_not_wait_for_it(calls, is_ready, partitions, step_ms, pause_ms):
     now_s, meters = 100.0, FunctionMeters()
@@ -258,14 +258,14 @@ def test_a_pass_pauses_only_for_callers_who_do_not_wait_for_it(calls, is_ready, 
     assert throttle.pause_ns == 0
 
 
-def share_of_pass(loads, other_table, cores=1, **options):
+def share_of_pass(loads, other_table, cores=1, steps=2_000, **options):
     """Return a pass's share of a modelled loop, whose callers have wanted each of these shares in turn."""
     now_s, cpu_s, meters, step_s = 0.0, 0.0, FunctionMeters(), 0.008
     throttle = PassThrottle(meters, lambda: now_s, lambda: cpu_s)
     schema = Schema({"Row": passing_table(), "Other": other_table})
     for load in loads:
         first_s = now_s
-        for _ in range(2_000):
+        for _ in range(steps):
             began_s = now_s
             meters.of("query", "read").returned += 1
             throttle.begin_step()
@@ -277,7 +277,7 @@ def share_of_pass(loads, other_table, cores=1, **options):
                 now_s += pause_ns / 1e9
             took_s = now_s - began_s
             cpu_s += min(took_s - step_s, load * took_s) * cores
-    return 2_000 * step_s / (now_s - first_s)
+    return steps * step_s / (now_s - first_s)
 
 
 @pytest.mark.parametrize(
@@ -288,11 +288,16 @@ def test_a_pass_takes_the_time_that_callers_leave_and_never_starves(loads, share
     assert share_of_pass(loads, passing_table()) == pytest.approx(share, rel=0.1)
 
 
+def test_a_pass_is_fast_from_its_start_unless_callers_fill_its_pauses():
+    assert share_of_pass([0.01], passing_table(), steps=50) == pytest.approx(0.8)
+    assert share_of_pass([1], passing_table(), steps=50) < 0.4
+
+
 @pytest.mark.parametrize(
     "awaited", [{"is_ready": False}, {"varies": True}, {"migrates": True, "history": HistorySchema(3, 1)}]
 )
 def test_a_pass_does_not_back_off_while_calls_wait_for_another_table(awaited):
-    assert share_of_pass([1], passing_table(**awaited)) == pytest.approx(1 / 3)
+    assert share_of_pass([1], passing_table(**awaited)) == pytest.approx(1 / 3, rel=0.02)
 
 
 @pytest.mark.parametrize(("load", "share"), [(0.3, 0.55), (1, 1 / 3)])
@@ -301,7 +306,7 @@ def test_a_pass_does_not_take_a_cpu_quota_for_idle_time(load, share):
 
 
 def test_an_awaited_pass_does_not_back_off():
-    assert share_of_pass([1], passing_table(), is_awaited=True) == pytest.approx(1 / 3)
+    assert share_of_pass([1], passing_table(), is_awaited=True) == pytest.approx(1 / 3, rel=0.02)
 
 
 def test_an_index_that_is_stuck_on_duplicates_does_not_prevent_backoff():

@@ -8,9 +8,10 @@ from functools import cached_property
 import msgspec
 
 from ropewalk.app.database.evolution.direct import direct_converter
+from ropewalk.app.database.evolution.pages import page_conversion
 from ropewalk.app.database.evolution.plans import ChangePlan, Effect
 from ropewalk.app.database.rows.classes import RowClass
-from ropewalk.app.database.rows.definitions import DirectConverter, IndexDefinition, TableDefinition
+from ropewalk.app.database.rows.definitions import DirectConverter, IndexDefinition, PageConversion, TableDefinition
 from ropewalk.app.database.rows.records import RecordForm
 from ropewalk.app.database.store.schema import TableSchema
 
@@ -68,3 +69,8 @@ class RowPlan:
         if (direct := direct_converter(self._change, codec.forms[0])) is None:
             return None
         return lambda fields: codec.normalized_row(msgspec.json.encode(direct(fields)))
+
+    @cached_property
+    def convert_page(self) -> PageConversion | None:
+        """The same for a page of rows."""
+        return None if self.convert is None else page_conversion(self._change, self._table.codec)

@@ -40,7 +40,7 @@ from ropewalk.app.database.evolution.stamps import (
 )
 from ropewalk.app.database.rows.codec import MARK, TAG_BYTES
 from ropewalk.app.database.rows.codecs import to_json
-from ropewalk.app.database.rows.definitions import DirectConverter, TableDefinition
+from ropewalk.app.database.rows.definitions import PageConversion, TableDefinition
 from ropewalk.app.database.store.schema import TableSchema
 
 
@@ -169,15 +169,16 @@ def current_names(code: AppCode, name: str) -> dict[str, str]:
     return {**table.renamed, **code.chain.accepted_names(class_names(table.row_type))}
 
 
-def planned_converter(code: AppCode, name: str, stamp: bytes) -> DirectConverter | None:
-    """Return `RowPlan.convert` for the rows that have a `Backfill.stamp`."""
+def planned_conversion(code: AppCode, name: str, stamp: bytes) -> PageConversion | None:
+    """Return `RowPlan.convert_page` for the rows that have a `Backfill.stamp`."""
     plan = plan_of(code, name, stamp)
-    return None if plan is None else plan.convert
+    return None if plan is None else plan.convert_page
 
 
 def converted_row(code: AppCode, name: str, fields: dict[str, Any], stamp: bytes, stored: bytes) -> bytes:
     """Return the JSON of a `stored` row, whose fields have a `Backfill.stamp`. Raises ValueError."""
-    direct = planned_converter(code, name, stamp)
+    plan = plan_of(code, name, stamp)
+    direct = None if plan is None else plan.convert
     if direct is not None and stored.endswith(MARK) and TAG_BYTES not in stored:
         # The general conversion takes an unusual row, and explains a failure.
         with suppress(Exception):

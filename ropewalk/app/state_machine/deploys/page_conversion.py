@@ -8,7 +8,7 @@ Checked by: tests/app/test_page_conversion.py
 
 from collections.abc import Collection, Sequence
 from time import monotonic
-from typing import Any, Final, NamedTuple, cast
+from typing import Any, NamedTuple, cast
 
 import msgspec
 
@@ -19,8 +19,6 @@ from ropewalk.app.database.rows.definitions import StoredIndex, StoredTable
 from ropewalk.app.database.rows.forms import without_tags
 from ropewalk.app.database.store.schema import GENERATION_BYTES, PREFIX_BYTES, Backfill
 from ropewalk.app.state_machine.deploys.index_build import note_if_refused
-
-_decode: Final = msgspec.json.Decoder().decode
 
 
 class ConvertedRow(NamedTuple):
@@ -40,8 +38,8 @@ class PageConverter:
 
     def __init__(self, table: StoredTable, indexes: Sequence[StoredIndex], *, copies: int, ends_s: float) -> None:
         self._table, self._indexes, self._copies, self._ends_s = table, indexes, copies, ends_s
-        stamp, planned = cast(Backfill, table.schema.backfill).stamp, table.definition.planned_converter
-        self._direct = planned(stamp) if stamp and planned is not None else None
+        stamp, planned = cast(Backfill, table.schema.backfill).stamp, table.definition.planned_conversion
+        self._planned = planned(stamp) if stamp and planned is not None else None
         self._last_generation = ((table.schema.generation - 1) % 2**16).to_bytes(GENERATION_BYTES)
         self.size = 0
         self.failed: tuple[bytes, bytes] | None = None
@@ -52,12 +50,15 @@ class PageConverter:
         It reads no store, so it may be interrupted. Raises what the app's code raises for the next row.
         """
         table, has_hooks = self._table, bool(self._table.codec.row_functions)
+        together = self._converted_together(page)
         for stored_key, stored in page:
             if stored[-1:] != MARK:
                 return
             self.failed = stored_key, stored
             key = stored_key[PREFIX_BYTES:]
-            row, json = self._migrated(key, stored)
+            planned = together.pop(stored_key, None)
+            is_planned = planned is not None and table.key_of(planned[0]) == key
+            row, json = planned if planned and is_planned else migrated(table, key, stored)
             current, size = table.generation + json, len(stored)
             if has_hooks:
                 note_if_refused(table, key, current, row)
@@ -69,19 +70,25 @@ class PageConverter:
             self.size += size * self._copies
             self.failed = None
             converted.append(ConvertedRow(stored_key, stored, current, entries))
-            if self.size >= RECORD_RESULT_BYTES or monotonic() >= self._ends_s:
+            # Rows that are converted already are worth keeping, unless more of the app's code runs for each.
+            is_cheap = is_planned and together and not (has_hooks or entries)
+            if self.size >= RECORD_RESULT_BYTES or (not is_cheap and monotonic() >= self._ends_s):
                 return
 
-    def _migrated(self, key: bytes, stored: bytes) -> tuple[Any, bytes]:
-        table = self._table
-        if self._direct is not None and stored.startswith(self._last_generation) and TAG_BYTES not in stored:
-            try:
-                row, json = self._direct(_decode(table.completed(stored)[GENERATION_BYTES:]))
-                if table.key_of(row) == key:
-                    return row, json
-            except Exception:  # noqa: BLE001 - the general conversion takes an unusual row, or explains it
-                pass
-        return migrated(table, key, stored)
+    def _converted_together(self, page: Sequence[tuple[bytes, bytes]]) -> dict[bytes, tuple[Any, bytes]]:
+        """Return the rows that the plan can convert in this step, with their JSON, by their keys in the store."""
+        if self._planned is None:
+            return {}
+        completed, generation = self._table.completed, self._last_generation
+        usual = {
+            key: completed(stored)[GENERATION_BYTES:]
+            for key, stored in page
+            if stored.startswith(generation) and stored.endswith(MARK) and TAG_BYTES not in stored
+        }
+        try:
+            return dict(zip(usual, self._planned([*usual.values()], self._ends_s), strict=False))
+        except Exception:  # noqa: BLE001 - the conversion of single rows takes an unusual one, or explains it
+            return {}
 
 
 def migrated(table: StoredTable, key: bytes, stored: bytes) -> tuple[Any, bytes]:

@@ -1,7 +1,8 @@
 """The pauses between the steps of a background pass, which leave the event loop to callers.
 
-Without them each record would carry a step, and a command that spans partitions would wait for many. Pauses shrink
-while the loop has time left, and grow while it is nearly saturated, where calls would queue without bound.
+Without them each record would carry a step, and a command that spans partitions would wait for many. Pauses begin
+so short that writing the step's record fills them. They grow while the loop is nearly saturated, where calls would
+queue without bound, and shrink again while it has time left.
 
 Checked by: tests/app/test_large_deploys.py
 """
@@ -24,13 +25,16 @@ _PAUSE_MAX_S: Final = 0.05
 _UTILIZATION_MAX: Final = 0.85
 """The share of time that the loop's thread may use before pauses grow. Below it, they shrink."""
 
-_WINDOW_S: Final = 0.2
+_SATURATED: Final = 0.95
+"""The share above which callers fill all pauses. Those double, until they have their length without backoff."""
+
+_WINDOW_S: Final = 0.1
 """The time over which utilization is measured, for each change by `_BACKOFF_STEP`."""
 
 _BACKOFF_STEP: Final = 1.25
 
 _BACKOFF_MIN: Final = 1 / 8
-"""The limit on their shrinking. A call takes several turns of the loop, which should not each wait for a step."""
+"""The first backoff, and the least. A call takes several turns of the loop, which should not each wait for a step."""
 
 _BACKOFF_MAX: Final = 8.0
 """The limit on the growth of pauses, so that a pass ends under any load."""
@@ -54,7 +58,7 @@ class PassThrottle:
         self._meters = meters
         self._clock = clock
         self._cpu_clock = cpu_clock
-        self._backoff = 1.0
+        self._backoff = _BACKOFF_MIN
         self._window: tuple[float, float] | None = None
         """Both clocks at the start of the current measurement."""
         self._steps_s = self._steps_cpu_s = 0.0
@@ -87,7 +91,7 @@ class PassThrottle:
             self._called_s = now_s
         pauses = now_s - self._called_s < _BUSY_S and _has_ready_indexes(schema.tables[table])
         if not pauses:
-            self._backoff = 1.0
+            self._backoff = _BACKOFF_MIN
             self._window = None
             return
         self._adjust_backoff(now_s)
@@ -109,7 +113,9 @@ class PassThrottle:
             utilization = (cpu_s - began_cpu_s) / (now_s - began_s)
             # Under a CPU quota, or beside other threads, the loop can't use more of a core than its steps get.
             has_room = utilization * self._steps_s < _UTILIZATION_MAX * self._steps_cpu_s
-            if utilization > _UTILIZATION_MAX:
+            if utilization > _SATURATED and self._backoff < 1:
+                self._backoff = min(self._backoff * 2, 1.0)
+            elif utilization > _UTILIZATION_MAX:
                 self._backoff = min(self._backoff * _BACKOFF_STEP, _BACKOFF_MAX)
             elif has_room or self._backoff > 1:
                 self._backoff = max(self._backoff / _BACKOFF_STEP, _BACKOFF_MIN)

@@ -2,13 +2,15 @@
 
 import os
 from collections import Counter
+from contextlib import suppress
+from math import inf
 from random import Random
 
 import msgspec
 import pytest
 
 from ropewalk.app.database.evolution import rows
-from ropewalk.app.database.rows.codec import RowCodec
+from ropewalk.app.database.rows.codec import TAG_BYTES, RowCodec
 from ropewalk.app.database.rows.definitions import StoredTable
 from ropewalk.app.database.store.schema import Schema
 from ropewalk.app.state_machine.deploys.migrations import reconciled
@@ -31,6 +33,15 @@ def converted(table, stored, *disabled):
             return table.json_of(stored)
         except (ValueError, TypeError):
             return None
+
+
+def converted_in_page(table, stored):
+    """Return a row's new JSON by the plan for pages, or None if that leaves it to the others."""
+    stamp = table.schema.backfill.stamp
+    if stamp and TAG_BYTES not in stored and (convert := table.definition.planned_conversion(stamp)):
+        with suppress(Exception):
+            return convert([table.completed(stored)[2:]] * 2, inf)[1][1]
+    return None
 
 
 def try_change(seed):
@@ -58,8 +69,10 @@ def try_change(seed):
         general = converted(after, stored, (RowCodec, "normalized_row"))
         planned = converted(after, stored, (rows, "converted_in_general"), (RowCodec, "adopt"))
         assert planned in (None, general), f"Another result. {case}"
+        in_page = converted_in_page(after, stored)
+        assert in_page in (None, general), f"Another result in a page. {case}"
         assert general or can_fail, f"It has failed. {case}"
-        totals.update(planned=bool(planned), refused=not general, safe=not can_fail)
+        totals.update(planned=bool(planned), in_page=bool(in_page), refused=not general, safe=not can_fail)
         for index in after.indexes:
             if general and index.is_ready:
                 assert index.entry_of(after.codec.load(general), b"key") in kept, f"A stale index. {case}"
@@ -69,7 +82,7 @@ def try_change(seed):
 
 def test_a_planned_conversion_equals_the_general_one_and_a_kept_index_a_rebuilt_one():
     totals = sum(map(try_change, range(SEEDS)), Counter())
-    assert min(totals["planned"], totals["kept"]) > 2 * SEEDS, totals
+    assert min(totals["planned"], totals["in_page"], totals["kept"]) > 2 * SEEDS, totals
     assert min(totals["refused"], totals["safe"]) > SEEDS / 2, totals
 
 
