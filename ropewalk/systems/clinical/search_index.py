@@ -317,7 +317,9 @@ def _base_mark(known: Known) -> str:
 
 
 def _mark_of(entry: Event | Line) -> str:
-    return checksum(encode_value(entry)).hex()
+    """Return a checksum that an index stores. It covers the fields that an event had in 0.9.0."""
+    marked = (entry.kind, entry.subject, entry.data, entry.stamp) if isinstance(entry, Event) else entry
+    return checksum(encode_value(marked)).hex()
 
 
 async def _is_of_log(node: ServiceHandle, progress: IndexProgress, kept: FeedPage) -> bool:
