@@ -70,7 +70,7 @@ def run_without(setting: Setting) -> Result:
     ratio, rate = asyncio.run(_compare(setting))
     return Result(
         [
-            Measure("app without subscribers: rate, against no retention on disk", "%", 100 * ratio, must=95),
+            Measure("app without subscribers: rate, against no retention on disk", "%", 100 * ratio, must=97),
             Measure("app without subscribers: commands that publish an event", "commands/s", rate),
         ]
     )
