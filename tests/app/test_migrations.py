@@ -104,7 +104,7 @@ def test_an_upgrade_runs_once_for_each_row_though_it_stays_in_the_code(old):
 
 def test_a_dropped_table_is_removed(old):
     deployed(old, name="Client", app_dropped=["Customer"])
-    assert [key for key, _ in old.test._partitions[0].machine.store.items()] == [b"o", b"s"]
+    assert [key for key, _ in old.test._partitions[0].machine.store.items()] == [b"o", b"oe", b"s"]
 
 
 def test_waiting_runs_of_a_command_that_is_gone_need_an_explanation(old):

@@ -122,7 +122,8 @@ def show(client: CommandClient, *, id_: str, with_private: bool, as_json: bool) 
         return
     if not with_private:
         # A job's `per` is the value of an argument.
-        row |= {name: masked(row[name]) for name in ("arguments", "result")} | {"per": row.get("per", "") and HIDDEN}
+        hidden = {name: masked(row[name]) for name in ("arguments", "result")}
+        row = {**row, **hidden, "per": row.get("per", "") and HIDDEN}
     if as_json:
         say(msgspec.json.encode(row))
         return

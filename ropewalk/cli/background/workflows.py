@@ -102,7 +102,7 @@ def list_(
 @with_client
 def show(client: CommandClient, *, id_: str, number: int | None, with_private: bool, as_json: bool) -> None:
     """Show a run's journal, and what it waits for."""
-    query = private_query(with_private=with_private) | ({"number": number} if number else {})
+    query = {**private_query(with_private=with_private), **({"number": number} if number else {})}
     view = client.get(_WORKFLOWS.at(id_), json_of(View), **query)
     if not with_private:
         view = msgspec.json.decode(msgspec.json.encode(without_secrets(msgspec.convert(view, View))))
