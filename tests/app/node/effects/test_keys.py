@@ -122,7 +122,7 @@ def test_with_reuse_new_the_retries_of_one_start_give_one_run(is_job):
     s = shop(as_job=is_job, reuse="new")
     function, args = (s.step.using(key="a"), ()) if is_job else (s.order.using(key="a"), ("done",))
     with s.app.test() as test:
-        options = function._keyed()
+        options = function._keyed(function._options)
         for each in options, options, msgspec.structs.replace(options, start_id=7):
             test.call_sync(function, function._outgoing(args, {}), each)
     assert s.incarnations == [1, 2]

@@ -65,7 +65,7 @@ def test_a_connected_app_tells_its_retries_from_new_starts():
     async def _(console):
         order = caller.order.using(key="a")
         async with caller.app.connect(console.url):
-            for options in [order._keyed()] * 2 + [order._keyed()]:
+            for options in [order._keyed(order._options)] * 2 + [order._keyed(order._options)]:
                 await order._started(
                     await order._backend().call(order, order._outgoing(("done",), {}), options)
                 ).result()
