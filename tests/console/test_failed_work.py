@@ -7,7 +7,7 @@ from html import escape, unescape
 import pytest
 
 from ropewalk.app.data_tools.console import timer_actions
-from ropewalk.console.masking import HIDDEN
+from ropewalk.coordination.private_fields import HIDDEN
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.access import test_console as secured

@@ -7,7 +7,7 @@ from datetime import date, timedelta
 import msgspec
 
 from ropewalk import App
-from ropewalk.console.masking import HIDDEN
+from ropewalk.coordination.private_fields import HIDDEN
 from tests.console.consoles import JSON, consoled
 
 GUESTS = 130

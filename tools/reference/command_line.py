@@ -64,7 +64,7 @@ def _command(name: str, command: click.Command, common: Collection[_Option]) -> 
 
 def _options(command: click.Command) -> list[_Option]:
     return [
-        (", ".join(f"`{name}`" for name in each.opts), f"{each.help or ''}{_default(each)}")
+        (", ".join(f"`{name}`" for name in (*each.opts, *each.secondary_opts)), f"{each.help or ''}{_default(each)}")
         for each in command.params
         if isinstance(each, click.Option) and not each.hidden
     ]

@@ -102,7 +102,7 @@ def _section(name: str, option: Option) -> str:
 
 
 def _server_flags() -> str:
-    listed = {"--engine", *(option.flag for option in OPTIONS.values())}
+    listed = {"--engine", *(option.flag.partition("/")[0] for option in OPTIONS.values())}
     flags = [each for each in serve.params if isinstance(each, click.Option) and not each.hidden]
     names = ", ".join(_code(each.opts[0]) for each in flags if each.opts[0] not in listed)
     return (

@@ -64,7 +64,7 @@ def pop_flags(names: Iterable[str], parameters: dict[str, Any], engine: str) -> 
 
 
 def _parameter_of(option: Option) -> str:
-    return option.flag.removeprefix("--").replace("-", "_")
+    return option.flag.partition("/")[0].removeprefix("--").replace("-", "_")
 
 
 def _settings_of(name: str) -> dict[str, Any]:
@@ -78,7 +78,7 @@ def _settings_of(name: str) -> dict[str, Any]:
             "help": f"{option.description} Or set {option.variable}.",
         }
     if isinstance(option.values, Switch):
-        return settings | {"is_flag": True}
+        return settings | {"is_flag": True, "default": option.default and "/" in option.flag}
     if option.default is not None:
         settings["default"] = option.default
     if option.default:
@@ -104,7 +104,7 @@ def _settings_of(name: str) -> dict[str, Any]:
 def _python_value(option: Option, parsed: Any) -> object:
     match option.values:
         case Switch():
-            return parsed != option.default
+            return parsed if "/" in option.flag else parsed != option.default
         case Period():
             return _period(parsed)
         case Databases():

@@ -138,7 +138,7 @@ def words_of(context: click.Context, *, but: Collection[str] = _REPLACED) -> Cal
             elif isinstance(parameter.type, SecretText) or (name == "access" and is_access_secret(value)):
                 os.environ[str(parameter.envvar)] = "\n".join(values)
             elif cast(click.Option, parameter).is_flag:
-                found += [parameter.opts[0]] if value else []
+                found += [parameter.opts[0]] if value else parameter.secondary_opts[:1]
             else:
                 shift = number if name in _PORTS_OF_THEIR_OWN and value else 0
                 for each in values:

@@ -59,7 +59,7 @@ def shop(*migrations):
 
 
 def opened(code, engine, **options):
-    return code.app.open(engine, clock_ns=virtual_loop().now_ns, **options)
+    return code.app.open(engine, clock_ns=virtual_loop().now_ns, **{"lead_on_traffic": False} | options)
 
 
 @asynccontextmanager

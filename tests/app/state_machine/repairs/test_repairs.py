@@ -5,7 +5,7 @@ from datetime import timedelta
 import pytest
 
 from ropewalk import Refuse
-from ropewalk.console.masking import HIDDEN
+from ropewalk.coordination.private_fields import HIDDEN
 from tests.app.state_machine.repairs.store import DUE, Invoice, codes, play, store
 
 
