@@ -5,6 +5,7 @@ from contextlib import aclosing
 from dataclasses import make_dataclass
 from itertools import groupby
 from types import SimpleNamespace
+from typing import Any
 
 import msgspec
 import pytest
@@ -89,6 +90,12 @@ def program(name, *changes, app_name="shop"):
         @app.command
         def sales_of(item: row) -> int:
             return item.sold
+
+    if "any argument" in changes:
+
+        @app.command
+        def keep(note: Any) -> str:
+            return name
 
     if "index" in changes:
         by_sales = items.index(field)
@@ -308,6 +315,13 @@ async def test_it_goes_forward_for_a_call_that_the_old_code_cannot_run(fleet, ch
     for name in "sell", "item":
         assert await call_as_web_worker(old, name) == {"id": 0, "sold": 1}
     assert await leaders(old) == "B"
+
+
+@on_a_fleet
+async def test_it_goes_forward_for_an_object_whose_fields_the_old_code_might_drop(fleet):
+    _, new = await start(fleet, "A", "any argument"), await start(fleet, "B", "rename", "any argument")
+    assert await new.code.keep.call({"text": "plain"}) == "A"
+    assert await new.code.keep.call([make_dataclass("Note", [("text", str)])("object")]) == "B"
 
 
 @pytest.mark.parametrize("change", ["table", "job"])

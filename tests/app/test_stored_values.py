@@ -2,6 +2,7 @@
 
 import base64
 import os
+from collections import deque
 from dataclasses import dataclass
 from datetime import date, datetime, timedelta
 from decimal import Decimal
@@ -23,6 +24,7 @@ from ropewalk.app.database.rows.codec import RowCodec
 from ropewalk.app.database.rows.encodings import EncodingError
 from ropewalk.app.database.rows.forms import same
 from ropewalk.app.database.rows.sealed_values import opened_json
+from ropewalk.app.errors import AppUsageError
 from ropewalk.events.webhooks import limits as webhook_limits
 from ropewalk.events.webhooks import with_webhooks
 from tests.events.webhooks.receiver import answer, receiving
@@ -271,3 +273,21 @@ def test_untyped_arguments_and_signals_keep_their_types(value):
     with app.test():
         send.call_sync()
     assert same(seen, [value] * 5)
+
+
+def test_a_bounded_deque_is_not_sent_as_json():
+    app = App("shop")
+
+    class Recent(BaseModel):
+        items: deque[int]
+
+    @app.command
+    def keep(recent: Recent) -> None:
+        pass
+
+    def sent(recent):
+        return keep.arguments.for_server(keep.arguments.encode({"recent": Recent(items=recent)}, is_stored=False)[0])
+
+    assert sent(deque([1])) == b'{"recent":{"items":[1]}}'
+    with pytest.raises(AppUsageError, match="`maxlen`"):
+        sent(deque([1], 3))

@@ -1,10 +1,13 @@
 """The fingerprint of loaded code changes with its behavior, and with nothing else."""
 
+import importlib
+import linecache
 import sys
 from types import ModuleType
 
 import pytest
 
+from ropewalk.app.embedding.workers import _code_of
 from ropewalk.runtime.code_fingerprint import code_fingerprint
 
 SOURCE = """
@@ -45,3 +48,19 @@ def test_the_caches_of_a_library_in_another_site_folder_do_not_change_it(monkeyp
     before = fingerprint(source := SOURCE + "from library import price")
     library.CACHE.append(1)
     assert fingerprint(source) == before
+
+
+def test_a_web_worker_compares_the_modules_that_a_function_imports(tmp_path, monkeypatch):
+    monkeypatch.syspath_prepend(tmp_path)
+    (tmp_path / "lazy_shop.py").write_text(
+        "from ropewalk import App\napp = App('shop')\n"
+        "@app.query\ndef price() -> int:\n    from lazy_rates import RATE\n    return RATE\n"
+    )
+    fingerprints = []
+    for rate in 1, 1, 22:
+        (tmp_path / "lazy_rates.py").write_text(f"RATE = {rate}\n")
+        importlib.invalidate_caches()
+        linecache.checkcache()
+        fingerprints.append(code_fingerprint(_code_of(importlib.import_module("lazy_shop").app.code)))
+    del sys.modules["lazy_shop"]
+    assert fingerprints[0] == fingerprints[1] != fingerprints[2]

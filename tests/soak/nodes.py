@@ -28,7 +28,8 @@ class Node:
         self.url, self.log = f"https://127.0.0.1:{port}/untidy", folder / f"{name}.log"
         self.audit_url = f"https://127.0.0.1:{port}/audit"
         self.words = ["--engine", engine, "--port", str(port), "--access", str(folder / "access/node")]
-        self.words += options
+        # Each crash is a deploy or a rollback, and the leaders are to have mixed releases.
+        self.words += [*options, "--no-lead-on-traffic"]
         self.kafka = kafka
         self.exit_codes, self.is_lost, self.rolls_back = [], False, True
         self.start()

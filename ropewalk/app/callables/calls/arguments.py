@@ -64,6 +64,7 @@ from ropewalk.core.old_marks import has_argument_marks
 _OBJECT: Final = msgspec.json.Decoder(dict[str, Raw])
 _SORTED: Final = msgspec.json.Encoder(order="sorted")
 _CHECKSUM: Final = "$checksum"
+_BOUNDED: Final = b'"%b":"bounded"' % TAG_BYTES
 _IN_PLACE: Final = Raw(b"null")
 _GIVEN_NULLS: Final = b" "
 _LONG_NUMBER: Final = re.compile(rb"[:,[]\s*-?[\d.]{17}")
@@ -376,6 +377,11 @@ class Arguments:
                     f"The server validates `{name}` of {self._function_name}, and would get another value. Pass the "
                     "unvalidated data as a dict, or make the validators idempotent. Give each class of a union a "
                     "Literal field, and use Base64Bytes for binary data."
+                )
+            if _BOUNDED in bytes(raw):
+                raise AppUsageError(
+                    f"JSON has no `maxlen`, so the server would get an unbounded deque in `{name}` of "
+                    f"{self._function_name}. Pass a deque without one, and bound it in the function."
                 )
             value = self._codecs[name].exact.load_exact(bytes(raw))
             given[name] = Raw(_without_unset(bytes(given[name]), value, also_derived=True))

@@ -23,6 +23,7 @@ from ropewalk.app.database.evolution.missed_changes import Deploy
 from ropewalk.app.database.evolution.stamps import TOO_MANY_TYPES, AppCode, AppStamp, Declared, Stamp, decoded
 from ropewalk.app.database.key_placement.routing import hinted_rule
 from ropewalk.app.database.messages import Call
+from ropewalk.app.database.rows.codec import TAG_BYTES
 from ropewalk.app.database.rows.codecs import to_json
 from ropewalk.app.database.rows.encodings import EncodingError
 from ropewalk.app.database.rows.sealed_values import opened_json
@@ -157,7 +158,7 @@ def event_reader(handler: Command[Any, Any]) -> EventReader | None:
     if len(names) < 2:
         return None
     codec = handler.codecs[names[1]]
-    return EventReader(names[1], Declared.of_codec(handler.code, codec), Loader(codec.load, codec.load, list))
+    return EventReader(names[1], Declared.of_codec(handler.code, codec), Loader(codec.load_tagged, codec.load, list))
 
 
 def fields_read_by(code: Subscriber, handler: Command[Any, Any]) -> list[HandlerField]:
@@ -213,11 +214,19 @@ def converted_event(
     json = convert(
         data, stamp, reader.declared, EVENT, reader.loader, writer=source, deploy=deploy if source else None
     ).json
-    return (
-        call.arguments
-        if json is data
-        else to_json(_MEMBERS.decode(call.arguments) | {reader.parameter: msgspec.Raw(json)})
-    )
+    if json is data:
+        return call.arguments
+    arguments = to_json(_MEMBERS.decode(call.arguments) | {reader.parameter: msgspec.Raw(json)})
+    if (codec := handler.codecs[reader.parameter]).has_unions and json.count(TAG_BYTES) > data.count(TAG_BYTES):
+        # The handler's own library would ignore the tags, and take the first member that fits.
+        return _with_value(handler, reader, arguments, codec.load_tagged(json))
+    return arguments
+
+
+def _with_value(handler: Command[Any, Any], reader: EventReader, arguments: bytes, value: object) -> bytes:
+    """Return a handler's arguments with a validated value for its event."""
+    stored = msgspec.Raw(handler.codecs[reader.parameter].exact.dump(value))
+    return to_json(_MEMBERS.decode(arguments) | {VALIDATED: {reader.parameter: stored}})
 
 
 def _opened(code: Subscriber, handler: Command[Any, Any], call: Call) -> Call:
@@ -241,7 +250,7 @@ def _with_event_types(handler: Command[Any, Any], arguments: bytes, stamp: bytes
     if types == TOO_MANY_TYPES:
         raise Unconvertible("The event has too many different types. Take it in a type without Any.")
     value = with_types(handler.arguments.decode(arguments)[reader.parameter], codec.exact.forms[0], types)
-    return to_json(_MEMBERS.decode(arguments) | {VALIDATED: {reader.parameter: msgspec.Raw(codec.exact.dump(value))}})
+    return _with_value(handler, reader, arguments, value)
 
 
 def run_handler(

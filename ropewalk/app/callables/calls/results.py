@@ -23,8 +23,8 @@ from ropewalk.app.database.evolution.conversion import RESULT, STEP, Converted, 
 from ropewalk.app.database.evolution.missed_changes import Deploy
 from ropewalk.app.database.evolution.renames import Renames
 from ropewalk.app.database.evolution.resolver import Reading
-from ropewalk.app.database.evolution.stamps import AppCode, Declared, Stamp, decoded
-from ropewalk.app.database.evolution.untyped_replies import ReplyPrefixes
+from ropewalk.app.database.evolution.stamps import AppCode, Declared, Stamp, decoded, encoded
+from ropewalk.app.database.evolution.untyped_replies import ReplyPrefixes, check_prefix
 from ropewalk.app.database.rows.codec import MARK, TAG_BYTES, RowCodec
 from ropewalk.app.database.rows.codecs import INVALID, Codec
 from ropewalk.app.database.rows.encodings import Encoded, encoding_classes, encodings_of
@@ -33,7 +33,7 @@ from ropewalk.app.database.rows.layouts import layout_of, rewritten
 from ropewalk.app.database.rows.origins import all_rows
 from ropewalk.app.database.rows.records import IS_RESULT, RecordForm
 from ropewalk.coordination.jobs.limits import VALUE_BYTES_MAX
-from ropewalk.coordination.jobs.messages import Stamped
+from ropewalk.coordination.jobs.messages import RELEASE_BYTES, Stamped
 from ropewalk.core.json_layouts import Layout, LayoutNode, decode_exactly
 from ropewalk.core.old_marks import has_row_marks
 
@@ -141,12 +141,20 @@ class ResultCodec:
             value = self.decode_whole(json)
         return self.codec.exact.dump_stored(value) if encoding_classes(value) else json
 
-    def of_reply(self, json: bytes) -> Stamped:
-        """Return the result of a command or query as that of a step."""
-        return Stamped(json, b"") if has_row_marks(json) else self.stamped(json, is_step=True)
+    def of_reply(self, json: bytes, prefix: bytes) -> Stamped:
+        """Return the result of a command or query as that of a step, given its reply's prefix."""
+        if has_row_marks(json):
+            return Stamped(json, b"")
+        result = self.stamped(json, is_step=True)
+        if not (prefix and result.stamp):
+            return result
+        stamp = encoded(replace(decoded(result.stamp), prefix=prefix.decode()))
+        return Stamped(result.value, result.stamp[:RELEASE_BYTES] + stamp)
 
     def read_recorded(self, json: bytes, stamp: bytes, deploy: Deploy | None = None) -> tuple[Any, bool]:
         """Return the value of a step's result, and whether it was migrated."""
+        if stamp and self.declared.has_any and (written := decoded(stamp)).prefix:
+            check_prefix(written.prefix.encode(), self._code.chain.after(written.app.number))
         converted = self._converted(json, stamp, STEP, deploy)
         if not converted.needs_validators:
             return self.decode_whole(converted.json), converted.is_migrated
@@ -175,9 +183,9 @@ class ResultCodec:
         if not (converted.is_migrated or converted.json.endswith(MARK)):
             return converted.json
         # Encoding renews the computed fields, but must not apply a serializer twice.
-        encoded = self.encode(value := self.decode_whole(converted.json))
-        if same(value, self.decode(encoded)) or (converted.json.endswith(MARK) and not converted.is_migrated):
-            return encoded
+        renewed = self.encode(value := self.decode_whole(converted.json))
+        if same(value, self.decode(renewed)) or (converted.json.endswith(MARK) and not converted.is_migrated):
+            return renewed
         if any(getattr(each, "model_computed_fields", None) for each in self.codec.classes):
             raise Unconvertible("Its computed fields can't be renewed, since it has a serializer.")
         return RowCodec.plain(converted.json)
@@ -224,7 +232,7 @@ class ResultCodec:
 
     @cached_property
     def prefixes(self) -> ReplyPrefixes | None:
-        """The prefixes of a command's replies, if their type has `Any`."""
+        """The prefixes of a command's or query's replies, if their type has `Any`."""
         return ReplyPrefixes(self.codec) if self.declared.has_any else None
 
     @cached_property

@@ -1,4 +1,4 @@
-"""The classes that a command's reply has inside `Any`. Its JSON doesn't show them, so no migration can reach them.
+"""The classes that a reply has inside `Any`. Its JSON doesn't show them, so no migration can reach them.
 
 Such a reply begins with a checksum of each class's name, in tabs and spaces, which nodes of every release pass on.
 A whole stamp would be many times as long as the reply.

@@ -208,6 +208,10 @@ class Codec:
                 rules.row_class.assign(row, rules.run_deferred(row, rules.row_class.values(row), {}))
         return value
 
+    def load_tagged(self, json: bytes) -> Any:
+        """Do as `load` does for JSON in which tags may name the members of unions."""
+        return self._load_as_row(json) if self.has_unions and _TAGS.search(json) else self.load(json)
+
     def _dump_with_plain_keys(self, dump: Callable[[Any], bytes], value: Any) -> bytes:
         """Encode a value for Pydantic, which writes a number's `str` as a key."""
         replacements = {id(key): plain_scalar(key) for key in _subclass_keys(value)}

@@ -20,6 +20,7 @@ from ropewalk.app.callables.calls.functions import Function
 from ropewalk.app.callables.registry import Registry
 from ropewalk.app.database import messages
 from ropewalk.app.database.evolution.stamps import Stamp, packed
+from ropewalk.app.database.rows.origins import all_rows
 from ropewalk.app.database.store.read_sets import join_reads, split_reads
 from ropewalk.app.database.store.schema import Schema
 from ropewalk.app.errors import Refuse
@@ -91,6 +92,8 @@ class ForwardedAppCall:
             return self.stamped
         if overlap.why_old_code_fails(name, converts_results=True):
             return None
+        if self._has_undeclared_fields():
+            return None
         if must_fit and overlap.why_old_code_may_fail(name):
             return None
         if not overlap.has_migrated_result(name):
@@ -98,6 +101,21 @@ class ForwardedAppCall:
         self._old_result = overlap.old[name].result
         contract = replace(code.derived[self._function.contracts.own], result=self._old_result)
         return msgspec.msgpack.encode(replace(self._call, stamp=code.release + packed(contract)))
+
+    def _has_undeclared_fields(self) -> bool:
+        """Return True if a command has data that no contract describes, and that the old code might drop."""
+        function = self._function
+        if isinstance(self._call, messages.QueryCall) or not (
+            function.arguments.declared.classes or function.arguments.declared.has_any
+        ):
+            return False
+        declared = function.arguments.declared.classes.values()
+        with suppress(Refuse):
+            return any(
+                type(each) not in declared or getattr(each, "__pydantic_extra__", None)
+                for each in all_rows([*function.arguments.decode(self._call.arguments).values()])
+            )
+        return False
 
     def from_old_code(self, answer: bytes) -> bytes | None:
         """Return the old release's answer for the caller, or None if it has declined the call."""

@@ -13,13 +13,16 @@ import re
 import sys
 from collections.abc import Iterator
 from contextlib import suppress
+from dis import opmap
 from importlib.util import find_spec, resolve_name
 from pathlib import Path
+from types import CodeType, FunctionType
 from typing import Final
 
 from ropewalk.app.callables.registry import Registry
 from ropewalk.core.codec import checksum
 from ropewalk.observability.tracebacks import is_users, short_text
+from ropewalk.runtime.code_fingerprint import reached_objects
 
 RELEASE_VARIABLE: Final = "ROPEWALK_RELEASE"
 
@@ -39,6 +42,23 @@ def name_release(code: Registry) -> None:
     roots = code.meters.roots = tuple({each.removesuffix("__init__.py") for each in files if each})
     given = short_text(os.environ.get(RELEASE_VARIABLE, "").strip()[:_NAME_CHARS_MAX])
     code.meters.release = given or checksum(*_sources(names, roots) or [code.release]).hex()[:7]
+
+
+def lazy_sources(code: Registry, definitions: object) -> list[bytes]:
+    """Return the source of the user's modules that are imported inside the functions which some definitions reach."""
+    name_release(code)
+    names = set()
+    for value, is_own in reached_objects(definitions):
+        if is_own and isinstance(value, FunctionType) and _has_import(value.__code__):
+            with suppress(OSError):
+                source = inspect.getsource(value.__code__)
+                names |= {*_imports_in(source, value.__globals__.get("__package__") or "")}
+    return _sources(names, code.meters.roots)
+
+
+def _has_import(code: CodeType) -> bool:
+    inner = [each for each in code.co_consts if isinstance(each, CodeType)]
+    return opmap["IMPORT_NAME"] in code.co_code[::2] or any(map(_has_import, inner))
 
 
 def _sources(names: set[str], roots: tuple[str, ...]) -> list[bytes]:

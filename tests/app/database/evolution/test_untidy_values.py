@@ -17,13 +17,14 @@ from ropewalk import App, Flow, Refuse
 from ropewalk.app import AppUsageError, Migration
 from ropewalk.app.callables.calls.functions import Options
 from ropewalk.app.database.evolution.stamps import decoded, undeclared
-from ropewalk.errors import Failed, NotAccepted, Rejected
+from ropewalk.errors import Failed, NotAccepted, Rejected, RopewalkError
 from tests.app.database.evolution.test_matrix import (
     CENTS,
     HOUR,
     MONEY_CENTS,
     SETTLED,
     STATE,
+    WorkflowUsageError,
     data,
     model,
     read_after_deploy,
@@ -172,7 +173,7 @@ def test_an_unchanged_handler_gets_an_event_that_fits_two_members_of_its_union()
 
     @app.subscribe(app, "sold")
     def handle(subject: str, event: other | sold) -> None:
-        seen.append(event.x)
+        seen.append(event)
 
     @app.command
     def sell() -> None:
@@ -180,7 +181,7 @@ def test_an_unchanged_handler_gets_an_event_that_fits_two_members_of_its_union()
 
     with app.test():
         sell.call_sync()
-    assert seen == [5]
+    assert seen == [sold(x=5)]
 
 
 @pytest.mark.parametrize("place", ["job_result", "run_result", "job_step", "child_step", "plain_step", "event"])
@@ -197,6 +198,23 @@ def test_a_reply_is_outdated_only_if_a_migrated_class_is_inside_its_any(holding,
         with pytest.raises(Refuse, match="result_outdated"):
             arrived("reply", holding(inner), holding(inner), MONEY_CENTS)
     assert "Migration 1 can't reach the Money" in caplog.text
+
+
+@pytest.mark.parametrize(("place", "error"), [("command_step", Rejected), ("client_result", Refuse)])
+def test_a_reply_with_a_migrated_class_inside_any_reaches_no_other_release(place, error):
+    fee = data(x=Any)
+    assert arrived(place, fee({"x": 5}), fee({"x": 5}), MONEY_CENTS).x == {"x": 5}
+    with pytest.raises(error, match="can't reach the Money"):
+        arrived(place, fee(Money(5)), fee(Money(5)), MONEY_CENTS)
+
+
+@pytest.mark.parametrize("place", ["answer", "event"])
+def test_an_undeclared_rename_is_refused_in_a_class_that_has_moved(place, caplog):
+    before, after = data(x=(int, 0))(5), data(y=(int, 0))()
+    type(before).__module__, type(after).__module__ = "tests.app.gone", __name__
+    with pytest.raises((RopewalkError, ValueError, WorkflowUsageError)) as refusal:
+        arrived(place, before, after)
+    assert "renames or drops `x`" in f"{refusal.value} {caplog.text}"
 
 
 @pytest.mark.parametrize("place", ["row", "job", "event", "answer", "job_result", "plain_step"])
