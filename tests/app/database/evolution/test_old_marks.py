@@ -59,7 +59,7 @@ def test_the_tabs_of_a_reply_count_its_upgrades():
         assert command.result_in(command.contracts.repeated(b'={"id":1,"x":5}' + marks, b"", schema)).x == x
 
 
-def test_a_lost_and_a_gained_field_are_refused_only_if_they_were_recorded():
+def test_a_lost_and_a_gained_field_are_refused_in_a_result_and_in_arguments_that_record_them():
     job, results = taking(RENAMED_FEE, "job", None).function, results_of(RENAMED_FEE)
     job.code.stored_schemas["shop/0"] = decode_schema(b"\x81\xa7renames\x81\xa4note\x91\x92\xa1x\xa1y")
     with pytest.raises(Refuse, match="`x` would be ignored"):
@@ -68,7 +68,8 @@ def test_a_lost_and_a_gained_field_are_refused_only_if_they_were_recorded():
     assert job.arguments.decode_stored(ignored, b"") == {"value": RENAMED_FEE(1)}
     with pytest.raises(ValueError, match="`x` would be ignored"):
         results.read_recorded(b'{"id":1,"x":5}' + trailer(b'"fields":[["Fee",["id","x"]]]'), b"")
-    assert results.read_recorded(b'{"id":1,"x":5}', b"")[0] == RENAMED_FEE(1)
+    with pytest.raises(ValueError, match="`x` would be ignored"):
+        results.read_recorded(b'{"id":1,"x":5}', b"")
 
 
 @pytest.mark.parametrize(
