@@ -97,6 +97,7 @@ SUPERVISORS = {
     "ropewalk/app/database/rows/encodings.py::FieldEncodings.encode",
     "ropewalk/app/database/rows/encodings.py::FieldEncodings.decode",
     "ropewalk/app/database/rows/encodings.py::FieldEncodings.deserialize",
+    "ropewalk/app/database/rows/sealed_values.py::sealed_json",
     "ropewalk/app/database/transactions/transaction.py::Transaction.put",
     "ropewalk/testing/simulation/user_app.py::_Run.take",
     "ropewalk/testing/simulation/user_app.py::_running",
