@@ -75,7 +75,7 @@ class Machines:
         """Start the node of a machine."""
         addresses = self._servers.addresses
         hosts = ",".join([*addresses[number:], *addresses[:number]])
-        engine = f"nats://{hosts}?folder={self._folder}/node-{number}&name=node-{number}&streams={self._streams}"
+        engine = f"nats://{hosts}?monitor=off&folder={self._folder}/node-{number}&name=node-{number}&streams={self._streams}"
         command = [sys.executable, "-m", "ropewalk", "serve", "counters:counters", "--engine", engine]
         with (self._folder / f"node-{number}.log").open("ab") as log:
             self._nodes[number] = subprocess.Popen(

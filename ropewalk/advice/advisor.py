@@ -411,7 +411,7 @@ def _system_command(case: Case) -> str:
 
 
 def _options(case: Case, *, workers: int) -> str:
-    engine = "sqlite:data" if case.size.nodes == 1 else "'nats://127.0.0.1,a,b,c?folder=data'"
+    engine = "sqlite:data" if case.size.nodes == 1 else "'nats://127.0.0.1,a,b,c?folder=data&monitor=127.0.0.1:8222'"
     options = [f"--engine {engine}"]
     if workers > 1:
         options.append(f"--workers {workers}")

@@ -421,22 +421,22 @@ class KeyedMachine(Generic[V, C, Q]):
         """Add encoded values from a subclass's own snapshot format."""
         self._value_store.restore_all(items)
 
-    def renamed_fields(self, *, has_other_types: bool) -> list[Renamed]:
-        """Return the fields that seem to be renamed since the state was saved, judging by a sample.
+    def renamed_fields(self, *, has_other_types: bool) -> tuple[list[Renamed], list[Renamed]]:
+        """Return the fields of values, and of timers, that seem to be renamed, judging by a sample.
 
         Values on disk are sampled only with `has_other_types`: if a program with another schema may have written
         them.
         """
         stored = self._value_store.sample(_COMPARED_MAX, has_other_types=has_other_types)
         timers = [command for _, _, command in self._timers.heap[:_COMPARED_MAX]]
-        renamed: set[Renamed] = set()
-        for decoder, sample in (self._values, stored), (self._known, timers):
+        of_values, of_timers = set[Renamed](), set[Renamed]()
+        for decoder, sample, renamed in (self._values, stored, of_values), (self._known, timers, of_timers):
             for encoded in sample:
                 with suppress(*UNWRITABLE):
                     read = decoder.decode(encoded)
                     if encode_value(read) != encoded:
                         renamed.update(renamed_in(msgspec.msgpack.decode(encoded), read))
-        return sorted(renamed)
+        return sorted(of_values), sorted(of_timers)
 
     def digest(self) -> bytes:
         """Return a 16-byte checksum of the whole state."""

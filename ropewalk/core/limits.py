@@ -49,12 +49,6 @@ QUEUE_BYTES_MAX: Final = 64 * 1_048_576
 REQUEST_IDS_KEPT_S: Final = 86_400
 """How long a partition remembers a request id and its reply, in the log's time, unless it is set otherwise."""
 
-REQUEST_IDS_BYTES_MAX: Final = 8 * 1_024 * 1_048_576
-"""Total size of a partition's remembered ids and replies, unless it is set otherwise. They are on disk.
-
-Each takes 28 bytes and its reply, so this is a day of 2,000 commands a second with replies of 20 bytes.
-"""
-
 SESSION_REQUESTS: Final = 100_000
 """Request ids that are remembered while release 0.2.0 or older leads, and when its records are replayed."""
 

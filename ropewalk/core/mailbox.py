@@ -27,7 +27,7 @@ import msgspec
 
 from ropewalk.core.callers import Caller
 from ropewalk.core.chain import Position
-from ropewalk.core.limits import REQUEST_IDS_BYTES_MAX, REQUEST_IDS_KEPT_S
+from ropewalk.core.limits import REQUEST_IDS_KEPT_S
 from ropewalk.core.machine import Failure, Message, Received, Shape
 from ropewalk.core.trace_context import Traced
 from ropewalk.errors import invariant
@@ -153,11 +153,15 @@ class Purge(msgspec.Struct, frozen=True, array_like=True, tag="purge"):
     before_ns: int
 
 
+UNLIMITED_BYTES: Final = 2**62
+"""The default size of a `Retention`. A full disk refuses writes, which is safer than forgetting an id early."""
+
+
 class Retention(msgspec.Struct, frozen=True, array_like=True, tag="retention"):
     """How long, and up to what size, request ids are remembered during a term: see `core.reply_store`."""
 
     period_ns: int = REQUEST_IDS_KEPT_S * 1_000_000_000
-    bytes_max: int = REQUEST_IDS_BYTES_MAX
+    bytes_max: int = UNLIMITED_BYTES
 
 
 class Evaluated(msgspec.Struct, frozen=True, array_like=True, tag="evaluated"):

@@ -281,6 +281,11 @@ class Partition:
         """True if some of the state may have been written by a program with a different value schema."""
         return self._programs != [self.shape.state]
 
+    @property
+    def has_new_types(self) -> bool:
+        """True if no program with this value schema has led the log."""
+        return self.shape.state not in self._programs
+
     def save(self, *, in_pieces: bool = False) -> Saved:
         """Return a snapshot at the last applied record. With `in_pieces`, large parts may come in chunks.
 

@@ -6,8 +6,8 @@ Checked by: tests/runtime/test_request_id_retention.py
 from collections.abc import Iterable
 from typing import Final
 
-from ropewalk.core.limits import REQUEST_IDS_BYTES_MAX, REQUEST_IDS_KEPT_S
-from ropewalk.core.mailbox import Retention
+from ropewalk.core.limits import REQUEST_IDS_KEPT_S
+from ropewalk.core.mailbox import UNLIMITED_BYTES, Retention
 from ropewalk.core.partition import Partition
 from ropewalk.errors import invalid
 from ropewalk.runtime.arguments import check_whole
@@ -17,13 +17,13 @@ PERIOD_MAX_S: Final = 3_650 * 86_400
 BYTES_MIN: Final = 1_048_576
 
 
-def keep_request_ids(for_s: float = REQUEST_IDS_KEPT_S, bytes_max: int = REQUEST_IDS_BYTES_MAX) -> Retention:
+def keep_request_ids(for_s: float = REQUEST_IDS_KEPT_S, bytes_max: int = UNLIMITED_BYTES) -> Retention:
     """Return the settings for `open_node(…, request_ids=…)`: how long each partition remembers request ids and their
     replies, and how much disk they may take. Raises Rejected if either is out of range.
     """
     if isinstance(for_s, bool) or not isinstance(for_s, int | float) or not 1 <= for_s <= PERIOD_MAX_S:
         raise invalid("for_s", for_s, "a number of seconds, from 1 to ten years")
-    check_whole("bytes_max", bytes_max, least=BYTES_MIN, most=2**62)
+    check_whole("bytes_max", bytes_max, least=BYTES_MIN, most=UNLIMITED_BYTES)
     return Retention(round(for_s * _NANOSECONDS), bytes_max)
 
 

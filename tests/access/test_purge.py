@@ -177,7 +177,7 @@ def test_a_purge_fails_while_any_node_has_not_done_its_part(tmp_path) -> None:
 @pytest.mark.second_tier
 def test_a_follower_purges_every_node_and_the_log_and_checkpoints_of_the_engine(engine, request, tmp_path) -> None:
     if engine == "nats":
-        url = f"nats://{request.getfixturevalue('one_server').addresses[0]}?replicas=1&streams=2"
+        url = f"nats://{request.getfixturevalue('one_server').addresses[0]}?monitor=off&replicas=1&streams=2"
     else:
         url = request.getfixturevalue("database").url(tmp_path).partition("?")[0] + "?listen=127.0.0.1"
 

@@ -222,7 +222,7 @@ def test_apps_that_have_exchanged_messages_are_not_split_offline(tmp_path):
 
 def test_each_event_takes_effect_once_when_a_cluster_s_leader_is_killed(one_server, tmp_path):  # noqa: F811
     def node(name):
-        engine = f"nats://{one_server.addresses[0]}?folder={tmp_path / name}&replicas=1&name={name}"
+        engine = f"nats://{one_server.addresses[0]}?monitor=off&folder={tmp_path / name}&replicas=1&name={name}"
         apps = [f"tests.app.connected:{each.name}" for each in (sales, points, mail)]
         return stack.enter_context(running("serve", *apps, "--partitions", "2", "--engine", engine))
 

@@ -46,7 +46,7 @@ def test_a_worker_needs_its_role_and_finishes_its_jobs_at_sigterm(tmp_path, monk
 
 def test_at_once_schedules_and_workflows_hold_when_the_queue_s_leader_is_killed(one_server, tmp_path):  # noqa: F811
     def node(name, *words):
-        engine = f"nats://{one_server.addresses[0]}?folder={tmp_path / name}&replicas=1&name={name}"
+        engine = f"nats://{one_server.addresses[0]}?monitor=off&folder={tmp_path / name}&replicas=1&name={name}"
         return stack.enter_context(running("serve", APP, "--engine", engine, *words))
 
     with ExitStack() as stack:

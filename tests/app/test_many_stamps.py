@@ -66,7 +66,7 @@ async def store_the_largest_record(engine):
 def test_every_engine_stores_the_largest_record(engine, tmp_path, request):
     url = f"sqlite:{tmp_path}"
     if engine == "nats":
-        url = f"nats://{request.getfixturevalue('one_server').addresses[0]}?folder={tmp_path}&replicas=1&name=a"
+        url = f"nats://{request.getfixturevalue('one_server').addresses[0]}?monitor=off&folder={tmp_path}&replicas=1&name=a"
     elif engine == "postgresql":
         url = request.getfixturevalue("database").url(tmp_path)
     asyncio.run(store_the_largest_record(url))

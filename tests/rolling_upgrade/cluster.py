@@ -40,6 +40,7 @@ class Cluster:
 
     def start(self, node, release):
         engine = f"nats://{','.join(self.servers.addresses)}?folder={self.folder}/node-{node}&name=node-{node}"
+        engine += f"&monitor={self.servers.monitors[0]}"
         arguments = [*self.arguments, "--engine", engine, "--port", str(self.ports[node])]
         self.processes[node] = self.spawn(f"node-{node}", release, "-m", "ropewalk", *arguments)
         self.releases[node] = release

@@ -257,7 +257,7 @@ def test_a_node_on_nats_streams_a_backup_that_is_larger_than_a_message(one_serve
         async with asyncio.timeout(120), AsyncExitStack() as stack:
             nodes = []
             for name in ("one", "other"):
-                url = f"nats://{one_server.addresses[0]}?replicas=1&name={name}&folder={tmp_path / name}"
+                url = f"nats://{one_server.addresses[0]}?monitor=off&replicas=1&name={name}&folder={tmp_path / name}"
                 opening = open_node(notes(on_disk=True), open_engine(url), placement=Placement(replicas=1))
                 nodes.append(await stack.enter_async_context(opening))
             await nodes[0].cluster.drain("other", empty=True)

@@ -31,7 +31,9 @@ def server(request, tmp_path):
         with configured(tmp_path, 'ping_interval: "1s"') as servers:
             yield (
                 int(servers.addresses[0].rpartition(":")[2]),
-                lambda name, port: open_engine(f"nats://127.0.0.1:{port}?replicas=1&folder={tmp_path / name}"),
+                lambda name, port: open_engine(
+                    f"nats://127.0.0.1:{port}?monitor=off&replicas=1&folder={tmp_path / name}"
+                ),
             )
 
 

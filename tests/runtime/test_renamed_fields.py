@@ -1,6 +1,7 @@
-"""A start warns of a stored field that is gone while another one is read as its default."""
+"""A start is refused if a stored field is gone while another one is read as its default."""
 
 import asyncio
+from contextlib import nullcontext
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -10,6 +11,7 @@ import pytest
 
 from ropewalk import Applied, Service, open_engine, open_node
 from ropewalk.core.keyed_state.renamed_fields import Renamed, renamed_in
+from ropewalk.errors import Rejected
 from tests.runtime.tally import Count
 
 
@@ -29,6 +31,10 @@ class Added(Old, frozen=True):
     note: str = ""
 
 
+class Replaced(New, frozen=True):
+    removed_fields = ("balance",)
+
+
 class Removed(msgspec.Struct, frozen=True):
     pass
 
@@ -43,9 +49,11 @@ class Row(msgspec.Struct, array_like=True, tag=True):
 
 
 @pytest.mark.parametrize("on_disk", [False, True])
-@pytest.mark.parametrize(("changed", "warns"), [(New, True), (Mapped, False), (Added, False), (Removed, False)])
-def test_a_start_warns_of_a_renamed_field_and_of_no_other_change(
-    changed: type, warns: bool, on_disk: bool, tmp_path: Path, caplog: pytest.LogCaptureFixture
+@pytest.mark.parametrize(
+    ("changed", "refuses"), [(New, True), (Replaced, False), (Mapped, False), (Added, False), (Removed, False)]
+)
+def test_a_start_refuses_a_renamed_field_and_no_other_change(
+    changed: type, refuses: bool, on_disk: bool, tmp_path: Path
 ) -> None:
     def accounts(value: type) -> Service:
         return Service.keyed(
@@ -56,9 +64,9 @@ def test_a_start_warns_of_a_renamed_field_and_of_no_other_change(
         async with open_node(accounts(Old), open_engine(f"sqlite:{tmp_path}")) as node:
             await node.call(Count("ada"))
         for _ in range(2):
-            caplog.clear()
-            async with open_node(accounts(changed), open_engine(f"sqlite:{tmp_path}")):
-                assert ("`balance`" in caplog.text, "`credits`" in caplog.text) == (warns, warns)
+            with pytest.raises(Rejected, match=r"`balance`.*`credits`") if refuses else nullcontext():
+                async with open_node(accounts(changed), open_engine(f"sqlite:{tmp_path}")):
+                    pass
         async with open_node(accounts(Mapped), open_engine(f"sqlite:{tmp_path}")) as node:
             assert (await node.get("ada")).value == Mapped(100)
 

@@ -61,7 +61,9 @@ class Cluster:
 @pytest.fixture(params=["nats", "postgresql"])
 def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Cluster:
     if request.param == "nats":
-        return Cluster(f"nats://{request.getfixturevalue('one_server').addresses[0]}?replicas=1", tmp_path)
+        return Cluster(
+            f"nats://{request.getfixturevalue('one_server').addresses[0]}?monitor=off&replicas=1", tmp_path
+        )
     return Cluster(
         request.getfixturevalue("database").url(tmp_path).partition("?")[0] + "?listen=127.0.0.1", tmp_path
     )

@@ -10,7 +10,7 @@ from ropewalk.storage.namespaces import FirstStart
 from ropewalk.storage.urls import open_engine
 
 
-@pytest.mark.parametrize("server", ["nats://127.0.0.1", "postgresql://127.0.0.1/any"])
+@pytest.mark.parametrize("server", ["nats://127.0.0.1?monitor=off&", "postgresql://127.0.0.1/any?"])
 @pytest.mark.parametrize(
     ("stored", "own", "other"),
     [
@@ -24,7 +24,7 @@ def test_a_folder_with_data_opens_only_in_its_namespace(
 ) -> None:
     async def start(option: str) -> None:
         # An engine connects only when a partition is opened.
-        await open_engine(f"{server}?folder={tmp_path}{option}").close()
+        await open_engine(f"{server}folder={tmp_path}{option}").close()
 
     asyncio.run(start(own))
     file = tmp_path / "namespace.txt"

@@ -45,7 +45,7 @@ def test_a_follower_reads_what_was_sent_ahead(streams, request, tmp_path):
         if streams == "postgresql":
             url = server.url(tmp_path / name)
         else:
-            url = f"nats://{server.addresses[0]}?folder={tmp_path / name}&replicas=1&streams={streams}"
+            url = f"nats://{server.addresses[0]}?monitor=off&folder={tmp_path / name}&replicas=1&streams={streams}"
         return open_node(COUNTERS, open_engine(f"{url}&namespace=ahead{streams}"), bounds=bounds)
 
     bounds = Bounds(slow_append_s=0.0, batch_requests_max=1)

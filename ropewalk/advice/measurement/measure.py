@@ -147,7 +147,7 @@ def on_cluster(folder: Path, *, copies: int, seconds: float, callers: tuple[int,
 
     free = iter(claim_ports(3 * copies))
     servers = LocalServers(folder, [Ports(next(free), next(free), next(free)) for _ in range(copies)])
-    url = f"nats://{','.join(servers.addresses)}?replicas={copies}&folder={folder / 'node'}&name=node"
+    url = f"nats://{','.join(servers.addresses)}?monitor=off&replicas={copies}&folder={folder / 'node'}&name=node"
 
     async def served() -> list[Served]:
         await servers.start_all()

@@ -4,13 +4,14 @@
     type     class Account(Struct): credits: int = 0
     read     Account(credits=0)
 
-Decoding succeeds, so nothing else notices. Removing one field and adding another looks the same, so it only warns.
+Decoding succeeds, so nothing else notices. Removing one field and adding another looks the same, so a class lists
+the fields that it has lost on purpose, as `removed_fields = ("balance",)`.
 
 Checked by: tests/runtime/test_renamed_fields.py
 """
 
 import dataclasses
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 
 import msgspec
 
@@ -27,9 +28,11 @@ def renamed_in(stored: object, read: object) -> Iterator[Renamed]:
     """Yield the likely field renames at any depth, by comparing a raw stored value with its decoded form."""
     fields, tag = _fields_of(read)
     if fields is not None and isinstance(stored, dict):
-        unknown = tuple(sorted([str(name) for name in stored if name not in fields and name != tag]))
+        known = {*fields, tag, *_removed_from(type(read))}
+        unknown = tuple(sorted([str(name) for name in stored if name not in known]))
         defaulted = tuple([name for name in fields if name not in stored])
-        if unknown and defaulted:
+        # Ropewalk's own classes are tested with the data of each release.
+        if unknown and defaulted and not type(read).__module__.startswith("ropewalk."):
             yield Renamed(type(read).__name__, unknown, defaulted)
         pairs = [(stored[name], value) for name, value in fields.items() if name in stored]
     elif fields is not None and isinstance(stored, list):
@@ -45,6 +48,11 @@ def renamed_in(stored: object, read: object) -> Iterator[Renamed]:
         return
     for stored_part, read_part in pairs:
         yield from renamed_in(stored_part, read_part)
+
+
+def _removed_from(kind: type) -> Sequence[str]:
+    names = getattr(kind, "removed_fields", ())
+    return names if isinstance(names, list | tuple) else ()
 
 
 def _fields_of(value: object) -> tuple[Mapping[str, object] | None, str | None]:

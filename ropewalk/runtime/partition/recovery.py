@@ -105,7 +105,7 @@ async def recover(partition: Partition, storage: Storage, place: PartitionId, *,
     """
     recovered = await load_snapshot(partition, storage, cleans=cleans)
     # Before the replay, which may write the new field.
-    _warn_of_renamed_fields(partition, place)
+    _check_renamed_fields(partition, place)
     if (mark := storage.mark.read()) is not None:
         partition.expect_marked(mark.results)
     await check_partitions(partition, storage.log, place)
@@ -119,20 +119,23 @@ async def recover(partition: Partition, storage: Storage, place: PartitionId, *,
         raise SnapshotReplaced("A damaged file was replaced by an intact copy.") from damage
 
 
-def _warn_of_renamed_fields(partition: Partition, place: PartitionId) -> None:
+def _check_renamed_fields(partition: Partition, place: PartitionId) -> None:
+    """Raise Rejected if the program would read a renamed field as its default."""
     if not isinstance(partition.machine, KeyedMachine):
         return
-    for each in partition.machine.renamed_fields(has_other_types=partition.has_other_types):
-        LOG.warning(
-            "%s: stored values of %s have %s, which the type no longer has, and lack %s, which is read as its "
-            "default. If a field was renamed, stop and keep its stored name: msgspec.field(name=%r, default=…). "
-            "Otherwise ignore this warning.",
-            place.log_name,
-            each.type_name,
-            " and ".join(f"`{name}`" for name in each.unknown),
-            " and ".join(f"`{name}`" for name in each.defaulted),
-            each.unknown[0],
+    of_values, of_timers = partition.machine.renamed_fields(has_other_types=partition.has_other_types)
+    for each in (*of_values, *of_timers):
+        unknown, defaulted = (" and ".join(f"`{name}`" for name in names) for names in (each.unknown, each.defaulted))
+        problem = (
+            f"{place.log_name}: stored values of {each.type_name} have {unknown}, which the type no longer has, and "
+            f"lack {defaulted}, which would read as its default. If a field was renamed, keep its stored name: "
+            f"msgspec.field(name={each.unknown[0]!r}, default=…). If it was removed, add this line to the class: "
+            f"removed_fields = {each.unknown!r}"
         )
+        if partition.has_new_types or each in of_timers:
+            raise Rejected(problem)
+        # These types have run here before, so this is a restart or a rollback, which must not become an outage.
+        LOG.warning("%s", problem)
 
 
 def open_own_stores(partition: Partition, shelf: SegmentStore) -> None:

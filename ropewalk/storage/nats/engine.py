@@ -1,11 +1,11 @@
 """The NATS engine: logs and checkpoints in a NATS cluster, and snapshots and segment stores in a local folder.
 
-    nats://a,b,c?replicas=3&folder=ropewalk-nats&name=host-a
+    nats://a,b,c?replicas=3&folder=ropewalk-nats&name=host-a&monitor=a:8222
 
 With `monitor=HOST:PORT,HOST:PORT`, the servers' monitoring ports are queried for whether they sync every write. No
-other interface reports that, so it is otherwise `unverified`. They also report storage usage
-(`ropewalk.storage.nats.capacity`). `max_bytes=256MB` limits each stream of a log, and `checkpoint_bytes=2GB` the
-stream of checkpoints (`ropewalk.storage.nats.chunk_store`). With `checkpoints=off`, NATS holds only the logs.
+other interface reports that, so a URL needs them. With `monitor=off` it is `unverified`. They also report storage
+usage (`ropewalk.storage.nats.capacity`). `max_bytes=256MB` limits each stream of a log, and `checkpoint_bytes=2GB`
+the stream of checkpoints (`ropewalk.storage.nats.chunk_store`). With `checkpoints=off`, NATS holds only logs.
 
 A replicated log has two streams, so that writes continue while NATS elects a leader for one of them
 (`ropewalk.storage.nats.failover_log`). With `streams=1` it has one, unless it already has two.
@@ -104,6 +104,12 @@ _UNREADABLE: Final = (
     "Invalid URL of NATS. It is not shown, since it may contain a password. Use nats://USER:PASSWORD@HOST:PORT,HOST"
     "?folder=FOLDER&name=NODE, and encode special characters of the password: %40 for @, %2F for /, %2C for a comma, "
     "%3F for ?, %23 for #, %5B for [, %5D for ], %25 for %."
+)
+
+_NO_MONITOR: Final = (
+    "By default, a NATS server loses up to two minutes of acknowledged writes in a power failure. Set "
+    "`sync_interval: always` and `http: 8222` on each server, and add its monitoring port to the URL, as in "
+    "monitor=127.0.0.1:8222, so that Ropewalk can verify that. To start without this check, add monitor=off."
 )
 
 _ELECTING: Final = frozenset({10008, 10009, 10118})
@@ -548,12 +554,14 @@ def open_nats(url: str) -> NatsEngine:
             f"options are namespace, replicas, max_bytes, checkpoints, checkpoint_bytes, streams, monitor, "
             f"{', '.join(OPTIONS)}."
         )
+    if not monitors:
+        raise Rejected(_NO_MONITOR)
     return NatsEngine(
         [_server(host) for host in hosts],
         folder,
         replicas=int(replicas),
         name=name,
-        monitors=monitors,
+        monitors=[] if monitors == ["off"] else monitors,
         streams=None if streams is None else int(streams),
         namespace=namespace,
         max_bytes=_size(max_bytes),

@@ -53,10 +53,18 @@ compressed, since they would shrink little.
 _NAMED: Final = "SELECT id FROM ropewalk.logs WHERE service = %s AND partition = %s"
 _NEW: Final = "INSERT INTO ropewalk.logs (service, partition) VALUES (%s, %s) ON CONFLICT DO NOTHING"
 
-_APPEND: Final = """
+_MARK_BYTES: Final = 128
+"""The beginning of a record, which has its checksum. PostgreSQL reads so much of a large one without the rest."""
+
+_OTHER_RECORD: Final = f"""
+SELECT 1 FROM ropewalk.records WHERE log = %s AND position = %s AND substring(payload FOR {_MARK_BYTES}) <> %b"""
+"""The query for a record that others have written in place of a lost one."""
+
+_APPEND: Final = f"""
 WITH log AS (
     UPDATE ropewalk.logs SET last = greatest(last, %s) + 1
     WHERE id = %s AND (last >= %s OR EXISTS (SELECT FROM ropewalk.records WHERE log = id AND position = %s))
+        AND NOT EXISTS ({_OTHER_RECORD})
     RETURNING id, last
 )
 INSERT INTO ropewalk.records SELECT id, last, %b FROM log ON CONFLICT DO NOTHING RETURNING position
@@ -76,10 +84,11 @@ WITH log AS (
 SELECT last FROM log
 """
 
-_APPEND_AHEAD: Final = """
+_APPEND_AHEAD: Final = f"""
 INSERT INTO ropewalk.records SELECT id, %s, %b FROM ropewalk.logs
 WHERE id = %s AND last <= %s
     AND (last >= %s OR EXISTS (SELECT FROM ropewalk.records WHERE log = id AND position = %s))
+    AND NOT EXISTS ({_OTHER_RECORD})
 ON CONFLICT DO NOTHING RETURNING clock_timestamp() - statement_timestamp() < interval '100 ms'
 """
 """The statement that inserts a record at a free position. It returns false if it has stalled before its commit.
@@ -161,18 +170,22 @@ class PostgresqlLog:
         self._now_s = asyncio.get_running_loop().time
         self._end = (START, -_END_S)
         """The last observed end position of the log, and when it was observed."""
+        self._newest = (START, b"")
+        """The position and beginning of the newest record that this process has written or read."""
 
     async def append(self, payload: bytes) -> Position:
         """Append a record and return its position once it is durable."""
         while True:
             known = self._known
-            given = (known, self._number, known, known, payload)
+            given = (known, self._number, known, known, self._number, *self._newest, payload)
             if appended := await self._connections.run(_APPEND, given, writes=True, turn=self._turn):
                 break
             # Unless records are lost, one that was sent ahead has the position. `last` makes it known.
             if (last := await self.last()) < known:
                 raise self._lost(last, known)
+            await self._check_newest()
         position = Position(appended[0][0])
+        self._note(position, payload)
         self._session.tell(self._number, position)
         return position
 
@@ -194,13 +207,14 @@ class PostgresqlLog:
     async def append_ahead(self, payload: bytes, *, after: Position, turn: asyncio.Event) -> Position:
         """Append a record while earlier ones still wait for the disk or a standby."""
         position, known = Position(after + 1), self._known
-        given = (position, payload, self._number, after, known, known)
+        given = (position, payload, self._number, after, known, known, self._number, *self._newest)
         inserted = await self._connections.run(_APPEND_AHEAD, given, writes=True)
         await turn.wait()
         if not inserted:
             return await self.append(payload)
         if not inserted[0][0]:
             raise OutcomeUnknown(f"{self._name}: PostgreSQL has stalled while it inserted a record.")
+        self._note(position, payload)
         self._session.tell(self._number, position, first=partial(self._advance, position))
         return position
 
@@ -236,6 +250,8 @@ class PostgresqlLog:
         if not records and last > after:
             raise self._missing(after + 1)
         reached = records[-1].position if records else after
+        if records:
+            self._note(reached, records[-1].payload)
         self._session.heard(self._number, reached)
         if reached >= last and len(records) < limit:
             self._end = reached, self._now_s()
@@ -264,6 +280,16 @@ class PostgresqlLog:
         # A record that was sent ahead is not lost just because there is a gap before it.
         if last < known and known not in ahead:
             raise self._lost(await self.last(), known)
+        await self._check_newest()
+
+    def _note(self, position: Position, payload: bytes) -> None:
+        if position > self._newest[0]:
+            self._newest = position, bytes(payload[:_MARK_BYTES])
+
+    async def _check_newest(self) -> None:
+        position, beginning = self._newest
+        if await self._patiently(_OTHER_RECORD, (self._number, position, beginning)):
+            raise self._loss(f"{self._name} has another record at position {position} than this node knows of.")
 
     async def wait(self, *, after: Position, deadline_s: float) -> None:
         """Wait until there may be a record after `after`, or until the timeout."""
@@ -306,7 +332,9 @@ class PostgresqlLog:
         return Damaged(f"{self._name}: the record at position {position} is missing. Restore a backup.")
 
     def _lost(self, last: int, known: int) -> Damaged:
-        evidence = f"{self._name} ended at position {last}, but this node knows of position {known}."
+        return self._loss(f"{self._name} ended at position {last}, but this node knows of position {known}.")
+
+    def _loss(self, evidence: str) -> Damaged:
         self._on_loss(evidence)
         return Damaged(
             f"{evidence} PostgreSQL has lost records, for example in a failover to a standby that was behind. Don't "

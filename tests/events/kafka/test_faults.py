@@ -22,7 +22,9 @@ class Nodes:
         self.running = {}
 
     def start(self, name):
-        engine = f"nats://{self._servers.addresses[0]}?replicas=1&name={name}&folder={self._folder / name}"
+        engine = (
+            f"nats://{self._servers.addresses[0]}?monitor=off&replicas=1&name={name}&folder={self._folder / name}"
+        )
         words = "serve", "tests.events.kafka.relay:app", "--engine", engine
         self.running[name] = self._stack.enter_context(running(*words, environment=self._environment))
 

@@ -33,7 +33,7 @@ def test_money_that_moves_between_nodes_is_in_it_once(one_server: LocalServers, 
     service = named("hamlet")
 
     async def scenario() -> None:
-        one, other = (open_engine(f"nats://{host}?replicas=1&folder={tmp_path / name}") for name in "ab")
+        one, other = (open_engine(f"nats://{host}?monitor=off&replicas=1&folder={tmp_path / name}") for name in "ab")
         async with (
             asyncio.timeout(120),
             open_node(service, one) as first,
@@ -62,9 +62,13 @@ def test_a_service_moves_into_a_cluster_and_its_nodes_copy_what_one_has(
             async with open_node(service, MemoryEngine(), check=False) as node:
                 await node.call(Fill("ada", 5))
                 backup = await back_up(node)
-            engine = await restored(backup, open_engine(f"nats://{host}?replicas=1&folder={tmp_path / 'a'}"))
+            engine = await restored(
+                backup, open_engine(f"nats://{host}?monitor=off&replicas=1&folder={tmp_path / 'a'}")
+            )
             await engine.close()
-            one, other = (open_engine(f"nats://{host}?replicas=1&folder={tmp_path / name}") for name in "ab")
+            one, other = (
+                open_engine(f"nats://{host}?monitor=off&replicas=1&folder={tmp_path / name}") for name in "ab"
+            )
             async with open_node(service, one) as first, open_node(service, other) as second:
                 assert (await second.get("ada")).value == 5
                 await second.call(Fill("ada", 1))
@@ -76,5 +80,5 @@ def test_a_service_moves_into_a_cluster_and_its_nodes_copy_what_one_has(
 def test_a_refused_restore_does_not_join_the_cluster(
     one_server: LocalServers, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    url = f"nats://{one_server.addresses[0]}?replicas=1&namespace=refused&folder={tmp_path}/"
+    url = f"nats://{one_server.addresses[0]}?monitor=off&replicas=1&namespace=refused&folder={tmp_path}/"
     asyncio.run(check_a_refused_restore_joins_nobody(lambda name: open_engine(url + name), caplog))

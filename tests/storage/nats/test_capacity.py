@@ -59,7 +59,7 @@ class EditedServers(LocalServers):
     def engine(self, name: str, options: str = "") -> NatsEngine:
         folder = self._folder / name
         return open_nats(
-            f"nats://{self.addresses[0]}?replicas={len(self.addresses)}&name={name}&folder={folder}{options}"
+            f"nats://{self.addresses[0]}?monitor=off&replicas={len(self.addresses)}&name={name}&folder={folder}{options}"
         )
 
 

@@ -169,7 +169,7 @@ async def echo(question: bytes) -> bytes:
 
 def test_a_record_fits_an_account_whose_max_payload_is_lower_than_the_servers(tmp_path: Path) -> None:
     async def main(address: str) -> None:
-        engine = open_engine(f"nats://u:p@{address}?replicas=1&folder={tmp_path}/node")
+        engine = open_engine(f"nats://u:p@{address}?monitor=off&replicas=1&folder={tmp_path}/node")
         try:
             log = (await engine.open("large", 0)).log
             await log.append(b"x" * 200_000)

@@ -48,7 +48,7 @@ def test_a_damaged_copy_on_one_server_is_found_while_the_service_runs(
     """What the server can't read from its disk it leaves out, as if it had never been there."""
     hosts = ",".join(three_servers.addresses)
     service = msgspec.structs.replace(counters(), name=f"copied{next(NUMBERS)}")
-    url = f"nats://{hosts}?folder={tmp_path}&streams={streams}"
+    url = f"nats://{hosts}?monitor=off&folder={tmp_path}&streams={streams}"
 
     async def main() -> None:
         async with open_node(service, open_engine(url), check=False) as node:
@@ -130,7 +130,7 @@ def test_a_wrong_record_is_named_by_its_position(
     [host] = one_server.addresses
 
     def url(folder: str) -> str:
-        return f"nats://{host}?replicas=1&folder={tmp_path / folder}"
+        return f"nats://{host}?monitor=off&replicas=1&folder={tmp_path / folder}"
 
     async def history(amount: int) -> list[bytes]:
         """The log of a service that was asked ten times."""

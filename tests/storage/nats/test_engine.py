@@ -296,7 +296,7 @@ def test_a_log_is_led_on_another_machine_than_its_partition(three_servers: Local
     hosts = ",".join(three_servers.addresses)
 
     async def placed() -> None:
-        engine = open_engine(f"nats://{hosts}?folder={tmp_path}&streams=1")
+        engine = open_engine(f"nats://{hosts}?monitor=off&folder={tmp_path}&streams=1")
         try:
             for number in range(3):
                 log = (await engine.open(f"placed{next(NUMBERS)}", number)).log
@@ -460,7 +460,7 @@ def test_a_batch_that_has_arrived_is_read_without_waiting_for_other_tasks() -> N
 
 def test_namespaces_share_no_log_member_or_name(one_server: LocalServers, tmp_path: Path) -> None:
     async def main() -> None:
-        url = f"nats://{one_server.addresses[0]}?replicas=1&folder={tmp_path}/"
+        url = f"nats://{one_server.addresses[0]}?monitor=off&replicas=1&folder={tmp_path}/"
         options = ["a&name=same", "b&name=same&namespace=staging", "c&name=other&namespace=eu-test"]
         engines = [open_engine(url + each) for each in options]
         try:
@@ -474,7 +474,7 @@ def test_namespaces_share_no_log_member_or_name(one_server: LocalServers, tmp_pa
 
     asyncio.run(main())
     with pytest.raises(Rejected, match="Invalid namespace ''"):
-        open_engine("nats://a?namespace=")
+        open_engine("nats://a?monitor=off&namespace=")
 
 
 def test_a_trimmed_record_is_not_read_from_a_replica_that_still_has_it(
@@ -556,3 +556,12 @@ def test_neither_a_start_nor_a_trim_trusts_a_list_of_members_from_a_replica_that
                 await each.close()
 
     asyncio.run(main())
+
+
+def test_a_url_needs_a_monitor_or_says_that_it_has_none(tmp_path: Path) -> None:
+    with pytest.raises(Rejected, match=r"sync_interval: always.*monitor=off"):
+        open_engine(f"nats://127.0.0.1?folder={tmp_path}/node")
+    assert not (tmp_path / "node").exists()
+    engine = open_engine(f"nats://127.0.0.1?folder={tmp_path}/node&monitor=off")
+    assert engine.unverified
+    asyncio.run(engine.close())

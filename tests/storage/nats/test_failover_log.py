@@ -197,7 +197,7 @@ def test_a_log_keeps_its_one_stream_while_a_server_is_down(
     service = f"waiting{next(NUMBERS)}"
 
     async def opened(options: str = "") -> tuple[type[Log], list[bytes]]:
-        engine = open_engine(f"nats://{','.join(three_servers.addresses)}?folder={tmp_path}{options}")
+        engine = open_engine(f"nats://{','.join(three_servers.addresses)}?monitor=off&folder={tmp_path}{options}")
         try:
             log = (await engine.open(service, 0)).log
             if options == "&streams=1":

@@ -35,7 +35,7 @@ class Nodes:
 
     def start(self, number: int) -> None:
         hosts = ",".join(self._addresses[number:] + self._addresses[:number])
-        engine = f"nats://{hosts}?name=node-{number}&folder={self._folder / str(number)}"
+        engine = f"nats://{hosts}?monitor=off&name=node-{number}&folder={self._folder / str(number)}"
         self.processes[number] = self._stack.enter_context(running("up", "payments", "--engine", engine))
         self.urls[number] = self.processes[number].url
 

@@ -35,7 +35,7 @@ class Nodes:
         self.running: dict[int, Running] = {}
 
     def start(self, number: int, streams: int = 1) -> None:
-        engine = f"nats://{self._hosts}?folder={self._folder / str(number)}&streams={streams}"
+        engine = f"nats://{self._hosts}?monitor=off&folder={self._folder / str(number)}&streams={streams}"
         self.running[number] = self._stack.enter_context(running("serve", SERVICE, "--engine", engine))
 
     def kill(self, number: int) -> None:

@@ -48,7 +48,7 @@ def test_each_region_has_one_copy_of_a_log_and_can_lead_the_stream_in_use(tmp_pa
 
     async def main() -> None:
         await servers.start_all()
-        engine = open_engine(f"nats://{','.join(servers.addresses)}?folder={tmp_path / 'node'}&streams=2")
+        engine = open_engine(f"nats://{','.join(servers.addresses)}?monitor=off&folder={tmp_path / 'node'}&streams=2")
         try:
             for number in range(4):
                 log = (await engine.open("counters", number)).log

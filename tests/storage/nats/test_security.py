@@ -41,7 +41,7 @@ def tls(keys: Path, more: str = "") -> str:
 
 def append(folder: Path, servers: str, options: str) -> int:
     async def main() -> int:
-        engine = open_engine(f"nats://{servers}?replicas=1&folder={folder}/node&{options}")
+        engine = open_engine(f"nats://{servers}?monitor=off&replicas=1&folder={folder}/node&{options}")
         try:
             return await (await engine.open("secured", 0)).log.append(b"record")
         finally:
@@ -193,14 +193,14 @@ def test_options_that_can_not_work_are_refused_without_showing_secrets(
 ) -> None:
     (tmp_path / "file").write_text("secret")
     with pytest.raises(Rejected, match=message) as refused:
-        open_engine("nats://" + url.format(file=tmp_path / "file"))
+        open_engine("nats://" + url.format(file=tmp_path / "file") + "&monitor=off")
     assert "secret" not in str(refused.value).replace(str(tmp_path), "")
 
 
 def test_a_node_without_access_control_does_not_join_nodes_with_it(one_server: LocalServers, tmp_path: Path) -> None:
     def node(name: str, access: Path | None):
         engine = open_engine(
-            f"nats://{one_server.addresses[0]}?replicas=1&namespace=secured&name={name}&folder={tmp_path / name}"
+            f"nats://{one_server.addresses[0]}?monitor=off&replicas=1&namespace=secured&name={name}&folder={tmp_path / name}"
         )
         return open_guarded_nodes([counters()], engine, access=access, check=False)
 

@@ -314,6 +314,21 @@ def test_a_follower_appends_nothing_in_place_of_a_lost_record_that_it_has_read(
     asyncio.run(scenario())
 
 
+@pytest.mark.anyio
+@pytest.mark.parametrize("is_ahead", [False, True])
+async def test_nothing_is_appended_after_a_record_that_has_replaced_a_known_one(
+    database: Server, tmp_path: Path, *, is_ahead: bool
+) -> None:
+    async with opened(database.url(tmp_path)) as storage:
+        log: Any = storage.log
+        await log.append(b"lost in a failover")
+        database.run(f"UPDATE ropewalk.records SET payload = 'of another instance' WHERE log = {log._number}")
+        (turn := asyncio.Event()).set()
+        with pytest.raises(Damaged, match="another record at position 1"):
+            await (log.append_ahead(b"next", after=1, turn=turn) if is_ahead else log.append(b"next"))
+        assert await log.last() == 1
+
+
 def test_a_follower_that_looks_often_does_not_ask_the_server_each_time(
     database: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

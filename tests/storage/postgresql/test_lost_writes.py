@@ -87,7 +87,7 @@ async def test_a_loss_is_noticed_after_another_instance_has_written_over_it(depl
         with pytest.raises(RopewalkError):
             await node.call(Add("a", 1))
         [evidence] = await asyncio.wait_for(engine.losses.wait(), LIMIT_S)
-        assert "does not fit the record before it" in evidence
+        assert "has another record at position" in evidence
 
 
 def test_a_worker_that_takes_over_a_kept_instance_has_a_new_name_and_no_files(tmp_path):

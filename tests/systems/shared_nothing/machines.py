@@ -154,7 +154,7 @@ class Cluster:
         for name in self.copied:
             shutil.copy(self.operator.work / name, node.work)
         servers = ",".join(each.removeprefix("nats://") for each in self.servers.urls_from(self.nodes.index(node)))
-        engine = f"nats://{servers}?name={node.name}&folder=data"
+        engine = f"nats://{servers}?monitor=off&name={node.name}&folder=data"
         node.start(*self._words, "--engine", engine, "--access", "acc", "--machine", node.name)
 
     def start_edge(self, *words):

@@ -173,7 +173,9 @@ def engine_urls(kind, folder, stack):
     servers = LocalServers(folder / "nats", [Ports(*claim_ports(3))])
     stack.callback(servers.stop_all)
     asyncio.run(servers.start_all())
-    return [f"nats://{servers.addresses[0]}?replicas=1&name={name}&folder={folder / name}" for name in "ab"]
+    return [
+        f"nats://{servers.addresses[0]}?monitor=off&replicas=1&name={name}&folder={folder / name}" for name in "ab"
+    ]
 
 
 def run_seed(seed, *, engine="sqlite", partitions=4, rounds=1, accounts=300):
