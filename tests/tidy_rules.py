@@ -150,7 +150,7 @@ SUPERVISORS = {
     "ropewalk/core/keyed.py::KeyedMachine._answer_all",
     "ropewalk/core/keyed.py::KeyedMachine._answered",
     "ropewalk/core/keyed.py::KeyedMachine._instead",
-    "ropewalk/core/keyed.py::KeyedMachine._note_misrouted",
+    "ropewalk/core/keyed.py::KeyedMachine._is_misrouted",
     "ropewalk/core/keyed.py::KeyedMachine._tried",
     "ropewalk/core/keyed.py::KeyedMachine._moved_back",
     "ropewalk/core/keyed.py::_is_own",

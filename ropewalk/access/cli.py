@@ -238,7 +238,7 @@ def list_(client: CommandClient, *, as_json: bool) -> None:
 def export(client: CommandClient, *, as_json: bool) -> None:
     """Print all rights, revocations and hashes of keys, as JSON.
 
-    Backups leave these out. `ropewalk access import` reads the output.
+    `ropewalk access import` reads the output.
     """
     exported = client.get("/access/export", _EXPORT)
     if as_json:
@@ -249,12 +249,17 @@ def export(client: CommandClient, *, as_json: bool) -> None:
 
 @access.command("import")
 @click.argument("file", type=INPUT_FILE, required=False)
-@click.option("--empty", is_flag=True, help="After a restore: state that there were no grants or revocations.")
+@click.option(
+    "--empty",
+    is_flag=True,
+    help="After the restore of a backup without keys: state that there were no grants or revocations.",
+)
 @with_client
 def import_(client: CommandClient, *, file: Path | None, empty: bool, as_json: bool) -> None:
     """Add the callers and revocations of an export.
 
-    Known callers keep their rights, and revoked ones stay revoked. After a restore, this admits tokens again.
+    Known callers keep their rights, and revoked ones stay revoked. After the restore of a backup without keys, this
+    admits tokens again.
     """
     if empty == (file is not None):
         raise click.UsageError("Give either FILE or --empty.")

@@ -45,6 +45,7 @@ from ropewalk.core.keyed_state.value_store import ValueType, open_values
 from ropewalk.core.limits import TIMERS_FIRED_MAX
 from ropewalk.core.lsm.ordered_store import OrderedStore
 from ropewalk.core.machine import (
+    HOMES_CHECKED,
     MUTATIONS_UNDONE,
     VALUES_CHECKED,
     Batch,
@@ -253,8 +254,9 @@ class KeyedMachine(Generic[V, C, Q]):
         self._state, self._store = self._value_store.state, self._value_store.store
         self._undo_log = self._value_store.undo_log
         self.kernel_rules_min = 0 if self._undo_log is None else MUTATIONS_UNDONE
-        self.misrouted: set[str] = set()
-        """The types of the messages that this process has seen write another partition's key."""
+        self._checks_homes = self._place.partitions > 1 and not self._is_own_service
+        if self._checks_homes:
+            self.kernel_rules_min = HOMES_CHECKED
         self._effect_encoder = EffectEncoder(name, self._place, self._known)
         self._timers = TimerQueue(OrderedStore() if stores is None else stores("timers"))
         self._tombstones = TombstoneStore(OrderedStore() if stores is None else stores("tombstones"))
@@ -538,14 +540,22 @@ class KeyedMachine(Generic[V, C, Q]):
             command, batch.time_ns, batch.position, sender, batch.version, batch.settings, tag, self._given_at
         )
 
-    def _tried(self, step: Step, index: int, entry: Entry[C], encoded: bytes = b"") -> bytes:
+    def _tried(
+        self, step: Step, index: int, entry: Entry[C], encoded: bytes = b"", *, checks_home: bool = False
+    ) -> bytes:
         """Apply a command and return its reply. If it raises now, or did originally, it changes nothing."""
         if self._undo_log is not None:
             self._undo_log.images.clear()
         failure = self._failed_before.get((step, index)) if self._failed_before else None
         if failure is None:
             try:
-                return self._do(self._apply(self._state, entry))
+                applied = self._apply(self._state, entry)
+                if checks_home and self._is_misrouted(entry.command, applied):
+                    raise InvalidResult(
+                        "This message writes its own key, which another partition owns, so no read would find it. "
+                        "Use that key as `to` of Send. For a deliberate copy, return None from `partition_key`."
+                    )
+                return self._do(applied)
             except BaseException as error:  # noqa: BLE001 - whatever a service's own function raises
                 failure = self._failure(error, step, index, entry, encoded)
         elif not failure.is_answered:
@@ -600,7 +610,7 @@ class KeyedMachine(Generic[V, C, Q]):
         """Apply the messages in order and add their replies."""
         replies, step = self._replies, Step.MESSAGE
         time_ns, position, version, settings = batch.time_ns, batch.position, batch.version, batch.settings
-        written, checks_keys = self._value_store.written, self._place.partitions > 1 and not self._is_own_service
+        checks_homes = self._checks_homes and batch.rules >= HOMES_CHECKED
         for index, message in enumerate(batch.messages):
             try:
                 command = cast(C, _replied(message)) if message.is_reply else self._known.decode(message.command)
@@ -610,23 +620,18 @@ class KeyedMachine(Generic[V, C, Q]):
                 entry = Entry(
                     command, time_ns, position, message.sender, version, settings, message.tag, self._given_at
                 )
-                start = len(written)
-                replies.append(self._tried(step, index, entry))
-                if checks_keys and len(written) > start and not message.is_reply:
-                    self._note_misrouted(entry, written[start::2])
+                # A transaction sends each part to its own key, and its commit must not fail.
+                is_exempt = message.is_reply or bool(message.tag and self._held_by)
+                replies.append(self._tried(step, index, entry, checks_home=checks_homes and not is_exempt))
 
-    def _note_misrouted(self, entry: Entry[C], keys: Sequence[bytes]) -> None:
-        """Note a message that has written its own key, although another partition owns that.
-
-        It is not refused: a correct program may keep such a copy, and read it with a query about another key.
-        """
+    def _is_misrouted(self, command: C, applied: Applied[V]) -> bool:
+        """Return True if a message would write its own key, although another partition owns that."""
         try:
-            key = self._key(entry.command)
-            home = self._home(key) if key.encode() in keys else None
-            if home is not None and self._place.partition_of(home) != self._place.partition:
-                self.misrouted.add(type(entry.command).__name__)
+            key = self._key(command)
+            home = self._home(key) if key in applied.writes else None
+            return home is not None and self._place.partition_of(home) != self._place.partition
         except Exception:  # noqa: BLE001 - a service's `key` need not know its messages
-            return
+            return False
 
     def _receive_unreadable(self, index: int, message: Received, batch: Batch, error: Exception) -> bytes:
         """Record the failure of a message that can't be decoded, and return its reply."""

@@ -48,7 +48,13 @@ MUTATIONS_UNDONE: Final[int] = 6
 Only machines with mutable values write with it, so that an upgrade of all others need not wait for the last node.
 """
 
-invariant(KERNEL_RULES != MUTATIONS_UNDONE, "new rules get an unused version, so KERNEL_RULES goes from 5 to 7")
+HOMES_CHECKED: Final[int] = 7
+"""The first version of the rules in which a message fails if it writes its own key in another partition.
+
+Only users' keyed machines with several partitions write with it.
+"""
+
+invariant(KERNEL_RULES not in (MUTATIONS_UNDONE, HOMES_CHECKED), "new rules get an unused version, from 8 on")
 
 
 class Program(msgspec.Struct, frozen=True, array_like=True):

@@ -48,6 +48,13 @@ def is_immutable(type_: object) -> bool:
     return _is_immutable(msgspec.inspect.type_info(type_), set())
 
 
+def has_class(type_: object, wanted: type) -> bool:
+    """Return True if a type has the `wanted` struct at any depth."""
+    classes: list[object] = []
+    _field_names(msgspec.inspect.type_info(type_), classes)
+    return wanted in classes
+
+
 def module_of(function: Callable[..., object]) -> str:
     """Return the module that defines a function, looking through `partial`."""
     while isinstance(function, partial):

@@ -38,6 +38,7 @@ from ropewalk.core import chain
 from ropewalk.core.chain import Position
 from ropewalk.core.consistent_cut import Reached, check_cut, missing_logs
 from ropewalk.core.partitioning import count_of
+from ropewalk.core.schema_fingerprint import has_class
 from ropewalk.errors import Damaged, NotAccepted, Rejected, RopewalkError, sentence
 from ropewalk.host.system import now_ns
 from ropewalk.runtime.cluster.backup_sources import RemotePart, StoredPart
@@ -111,9 +112,10 @@ class ReferencedBlob(NamedTuple):
 async def open_backup(node: Node) -> AsyncIterator["Backup"]:
     """Take a consistent cut of all partitions, and pin its data until the block ends.
 
-    Raises NotAccepted if a partition has stopped, or has no leader now.
+    Raises NotAccepted if a partition has stopped, or has no leader now, and Rejected if it would lack blobs.
     """
     cluster = node.cluster
+    _check_blobs_are_registered(node)
     async with AsyncExitStack() as stack:
         sources: dict[str, StoredPart | RemotePart] = {}
         referenced = stack.enter_context(pinned_blobs(node))
@@ -133,7 +135,7 @@ async def open_backup(node: Node) -> AsyncIterator["Backup"]:
         check_cut(cut)
         bases = {log: await source.base(cut[log].position) for log, source in sources.items() if log in cut}
         head = await _with_console(node, _head(node, bases, cut, time_ns, blobs=len(blobs)))
-        yield Backup(head, sources, list(blobs.values()))
+        yield Backup(await _with_keys(node, head), sources, list(blobs.values()))
 
 
 @asynccontextmanager
@@ -298,6 +300,16 @@ async def _with_console(node: Node, head: Head) -> Head:
         return msgspec.structs.replace(head, omitted=(*head.omitted, "the console's users and actions"))
 
 
+async def _with_keys(node: Node, head: Head) -> Head:
+    """Add the API keys to a header. A key store that is down must not prevent a backup."""
+    if (export := node.cluster.export_keys) is None:
+        return head
+    try:
+        return msgspec.structs.replace(head, keys=await export(is_newest=True))
+    except RopewalkError:
+        return msgspec.structs.replace(head, omitted=(*head.omitted, "the API keys and grants"))
+
+
 @cache
 def _release() -> str:
     return version("ropewalk")
@@ -309,6 +321,17 @@ def pinned_blobs(node: Node) -> Iterator[Callable[[], Awaitable[dict[str, Refere
     with ExitStack() as stack:
         pins = [pin(each) for each in _with_companions(node) if (pin := BACKUP_BLOBS.of(each.service))]
         yield partial(_referenced, [stack.enter_context(pin) for pin in pins])
+
+
+def _check_blobs_are_registered(node: Node) -> None:
+    if has_blob_store(node):
+        return
+    for service in (each.service for each in _with_companions(node)):
+        if service.types and not BACKUP_OMITS.of(service) and has_class(service.types.value, BlobRef):
+            raise Rejected(
+                f"The values of {service.name} refer to blobs, which a backup would lack. Register them with "
+                "BACKUP_BLOBS. If you back them up yourself, name them in BACKUP_OMITS."
+            )
 
 
 def has_blob_store(node: Node) -> bool:

@@ -66,7 +66,8 @@ class Head(Frame, frozen=True):
     `blobs` counts the files of a blob store. `omitted` names what the service needs that is not in the backup.
     `is_step` marks a step, in which `base` is the reader's position. `restart` is "trimmed" or "diverged" in a full
     backup that was sent in place of a step. `console` has the console's users and actions, in a full backup.
-    `apps` names the services that are an `App`. 0.6.0 didn't write it.
+    `apps` names the services that are an `App`. 0.6.0 didn't write it. `keys` has the grants of access control, in a
+    full backup and in an archive's step that changes them. 0.9.0 didn't write it.
     """
 
     format: int
@@ -81,6 +82,7 @@ class Head(Frame, frozen=True):
     restart: str = ""
     console: bytes = b""
     apps: tuple[str, ...] | None = None
+    keys: bytes = b""
 
 
 _Since = Mapping[str, tuple[Annotated[int, msgspec.Meta(ge=0, le=2**62)], bytes]]

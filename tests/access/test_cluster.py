@@ -63,7 +63,7 @@ def refuses_anonymous(nats_port: int) -> bool:
         return "Authorization Violation" in lines.readline()
 
 
-def test_a_key_and_its_revocation_hold_on_all_nodes_and_no_restore_revives_it(tmp_path: Path) -> None:
+def test_a_key_and_its_revocation_hold_on_all_nodes_and_after_a_restore(tmp_path: Path) -> None:
     operator, backup = Operator(tmp_path / "acc"), tmp_path / "backup"
     serve = ("serve", SERVICE, "--access", operator.folder / "node")
     with started(*serve, "--nodes", 3, "--folder", tmp_path / "cluster") as cluster:
@@ -88,6 +88,8 @@ def test_a_key_and_its_revocation_hold_on_all_nodes_and_no_restore_revives_it(tm
         operator.run("access revoke key:harbor", third)
         for url in urls:
             operator.wait_until_refused(url, key)
+        backup.unlink()
+        operator.run(f"backup {backup}", first)
     engine = f"sqlite:{tmp_path / 'restored'}"
     assert "ropewalk-access" not in operator.run(f"restore {backup} --engine {engine} --json", "")
     with started(*serve, "--engine", engine) as node:

@@ -1,4 +1,4 @@
-"""Secured data stays secured, and a restore admits nobody whose grant it has lost."""
+"""Secured data stays secured, and a restore has the grants, or admits nobody without a new one."""
 
 import asyncio
 from pathlib import Path
@@ -9,11 +9,14 @@ from click.testing import CliRunner
 
 from ropewalk import App, open_engine
 from ropewalk.access import open_guarded_nodes
-from ropewalk.access.data_marks import may_have_grants
+from ropewalk.access.data_marks import stored_marks
+from ropewalk.access.key_backups import may_have_grants, restore_keys
+from ropewalk.access.key_store import CreateKey, FindKey, Grant, KeyHash, Revoke
 from ropewalk.cli.data.restore import restore
 from ropewalk.errors import Rejected
 from ropewalk.runtime.backup import open_backup
 from ropewalk.storage.backup_format import Head
+from tests import waiting
 from tests.access.issuer import open_issuer
 from tests.access.secured import access_folder, secured
 from tests.access.test_tokens import SERVICE, me, until
@@ -50,7 +53,8 @@ async def test_only_true_opens_secured_data_to_everybody(tmp_path: Path, value: 
         await open_unguarded(url, no_access=value)
 
 
-async def test_a_restore_stays_secured_and_refuses_tokens_until_an_import(tmp_path: Path) -> None:
+@pytest.mark.parametrize("has_keys", [True, False])
+async def test_a_restore_stays_secured_and_has_the_grants_or_awaits_them(tmp_path: Path, *, has_keys: bool) -> None:
     file, url = tmp_path / "backup", f"sqlite:{tmp_path}/restored"
     async with open_issuer() as issuer:
         folder = access_folder(tmp_path / "acc", issuer.settings())
@@ -61,18 +65,56 @@ async def test_a_restore_stays_secured_and_refuses_tokens_until_an_import(tmp_pa
             await site.http.post("/access/callers/jwt:revoked/revoke", headers=site.admin)
             exported = (await site.http.get("/access/export", headers=site.admin)).json()
             assert [each["name"] for each in exported["callers"]] == ["jwt:limited", "jwt:revoked"]
+            device = await site.key("device", "client")
+            if not has_keys:
+                site.nodes["idle"].cluster.export_keys = None
             file.write_bytes((await site.http.post("/backup", headers=site.admin)).content)
         result = await asyncio.to_thread(CliRunner().invoke, restore, [str(file), "--engine", url])
-        assert "access import" in result.output
+        assert ("Later revocations are lost" if has_keys else "access import") in result.output
         with pytest.raises(Rejected, match="--no-access"):
             await open_unguarded(url)
         async with secured(SERVICE, folder, open_engine(url)) as site:
-            for headers in (*tokens, await site.key("gate", "proxy", "client") | {"ropewalk-who": "ada"}):
-                assert "access import" in (await until(site, headers, 401)).text
-            await site.http.post("/access/export", json=exported, headers=site.admin)
+            await until(site, device, 200 if has_keys else 401)
+            if not has_keys:
+                for headers in (*tokens, await site.key("gate", "proxy", "client") | {"ropewalk-who": "ada"}):
+                    assert "access import" in (await until(site, headers, 401)).text
+                await site.http.post("/access/export", json=exported, headers=site.admin)
             await until(site, tokens[2], 200)
             assert (await me(site, tokens[0])).json()["only"] == {"tenant": "a"}
             assert (await me(site, tokens[1])).status_code == 401
+
+
+async def test_an_archive_has_the_keys_and_revocations_from_after_its_base(tmp_path: Path) -> None:
+    folder, url = tmp_path / "acc", f"sqlite:{tmp_path}/restored"
+    app = App("idle")
+
+    @app.command
+    def touch() -> None:
+        pass
+
+    async with app.open(
+        f"sqlite:{tmp_path}/old", access=access_folder(folder) / "node", archive=str(tmp_path / "a")
+    ) as node:
+        await waiting.until(lambda: [*tmp_path.glob("a/**/*base*")], every_s=0.05)
+        store = node.guard._directory.store
+        for name in "kept", "revoked":
+            await store.call(CreateKey(Grant(f"key:{name}", ("client",), keys=(KeyHash(name),))))
+        await store.call(Revoke("key:revoked"))
+        await node.guard._directory.confirm()
+        await touch.call()
+    words = [str(tmp_path / "a"), "--engine", url, "--access", str(folder / "node")]
+    assert "Later revocations" in (await asyncio.to_thread(CliRunner().invoke, restore, words)).output
+    async with app.open(url, access=folder / "node") as node:
+        grants = [await node.guard._directory.find(FindKey(name)) for name in ("kept", "revoked")]
+    assert [each.is_revoked for each in grants] == [False, True]
+
+
+async def test_the_stored_keys_of_a_backup_are_restored(tmp_path: Path) -> None:
+    keys = b'{"grants":[{"type":"Grant","name":"key:a","keys":[{"sha256":"9f"}]}],"marks":["oidc.roles","secured"]}'
+    engine = open_engine(f"sqlite:{tmp_path}")
+    await restore_keys(engine, Head(1, "0.10.0", 1, "a", {}, "secured", keys=keys))
+    assert await stored_marks(engine) == {"oidc.roles", "secured"}
+    await engine.close()
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""A command that mutates a value and raises changes nothing, and a misrouted message needs attention."""
+"""A command that mutates a value and raises changes nothing, and a misrouted message is a dead letter."""
 
 from contextlib import suppress
 from pathlib import Path
@@ -10,13 +10,13 @@ from ropewalk import Applied, Service, open_node
 from ropewalk.core import PartitionId, decode_value
 from ropewalk.core.codec import encode_value
 from ropewalk.core.effects import Send
-from ropewalk.core.machine import MUTATIONS_UNDONE, NO_ID, Request
+from ropewalk.core.machine import HOMES_CHECKED, MUTATIONS_UNDONE, NO_ID, Request
 from ropewalk.core.partition import Partition
 from ropewalk.errors import OutcomeUnknown
 from ropewalk.storage.memory import MemoryEngine, MemorySegmentStore
 from ropewalk.testing.virtual_time import run_virtual
 from tests.runtime.town import SOURCE, TARGET
-from tests.stored import records_in
+from tests.stored import records_in, replay
 from tests.waiting import until
 
 
@@ -68,14 +68,27 @@ def test_records_of_earlier_rules_are_applied_as_their_leader_applies_them(monke
 
 
 @pytest.mark.parametrize(("via", "home", "count"), [(TARGET, str, 1), (SOURCE, str, 0), (TARGET, lambda _: None, 0)])
-def test_a_message_that_writes_where_reads_do_not_look_needs_attention(via, home, count):
+def test_a_message_that_writes_where_reads_do_not_look_is_a_dead_letter(via, home, count):
     async def main():
         async with running(partitions=5, partition_key=home) as node:
             await node.call(Append(SOURCE, "first", via))
             await until(lambda: not any(each.partition.mailbox.waiting for each in node.replicas))
-            return [each.problem for each in node.cluster.attention.entries() if each.kind == "routing"]
+            return [
+                decode_value(each.partition.machine.read(encode_value(SOURCE)), list[str] | None)
+                for each in node.replicas
+            ], [each.kind for each in node.cluster.attention.entries()]
 
-    assert run_virtual(main()) == ["A message Append has written another partition's key in lists/2."] * count
+    values, findings = run_virtual(main())
+    assert (values.count(["first"]), findings) == (1 - count, ["dead_letters"] * count)
+
+
+@pytest.mark.parametrize(("rules", "value"), [(MUTATIONS_UNDONE, ["first"]), (HOMES_CHECKED, None)])
+def test_a_stored_misrouted_message_replays_under_its_own_rules(rules, value):
+    """The samples are logs of the partition of `TARGET`, after the first case above."""
+    service = Service.keyed("lists", commands=Append, value=list[str], apply=apply, key=lambda it: it.key)
+    machine = service.machine(MemorySegmentStore(), PartitionId("lists", 2, 5))
+    replay(Path(__file__).parent / "stored" / f"misrouted-{rules}.txt", machine)
+    assert decode_value(machine.read(encode_value(SOURCE)), list[str] | None) == value
 
 
 def test_a_stored_log_of_rules_6_replays_without_the_failed_mutation():

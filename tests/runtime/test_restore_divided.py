@@ -7,11 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from ropewalk import open_node
+from ropewalk import Applied, open_node
 from ropewalk.coordination.transactions.client import transact
 from ropewalk.errors import Rejected
 from ropewalk.http.companions import CallOptions
 from ropewalk.runtime import BACKUP_BLOBS, BackupBlobs, extend
+from ropewalk.runtime.extensions import BACKUP_OMITS
 from ropewalk.runtime.node import Node
 from ropewalk.runtime.restore import restore_divided
 from ropewalk.runtime.service import Service
@@ -134,3 +135,13 @@ async def test_blobs_are_restored_with_the_new_partitions(tmp_path: Path) -> Non
     assert [each.read_bytes() for each in (tmp_path / "blobs").rglob("*") if each.is_file()] == [b"a photo"]
     async with open_node(town(4), engine, check=False) as node:
         assert (await node.get("ada")).value == 5
+
+
+@pytest.mark.anyio
+async def test_a_service_with_unregistered_blobs_has_no_backup_until_it_names_them() -> None:
+    service = Service.keyed("albums", commands=Fill, value=dict[str, list[BlobRef]], apply=lambda *_: Applied(None))
+    async with open_node(service, MemoryEngine(), check=False) as node:
+        with pytest.raises(Rejected, match="BACKUP_BLOBS"):
+            await back_up(node)
+    async with open_node(extend(service, BACKUP_OMITS.to(("photos",))), MemoryEngine(), check=False) as node:
+        assert await back_up(node)

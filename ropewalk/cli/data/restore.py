@@ -16,7 +16,7 @@ from typing import IO, Final, NamedTuple
 import click
 import msgspec
 
-from ropewalk.access.data_marks import mark_restored, may_have_grants
+from ropewalk.access.key_backups import may_have_grants, restore_keys
 from ropewalk.cli.data.archives import as_time_ns, key_option, reading_archive
 from ropewalk.cli.data.backup import read_whole, services_in, told
 from ropewalk.cli.data.repartition import Program, next_step, to_divide
@@ -223,7 +223,9 @@ def restore(
         say(msgspec.json.encode(restored))
     else:
         _show(restored, None if found is None else found.service, name=service or "", nodes=nodes)
-        if may_have_grants(done):
+        if done.keys:
+            say("The API keys and grants are restored too. Later revocations are lost, so repeat them.")
+        elif may_have_grants(done):
             say("With --access, only the admin key works until you run `ropewalk access import`.")
 
 
@@ -332,7 +334,7 @@ async def _mark_archive(bucket: Bucket, replacement: Replacement) -> None:
 
 
 async def _prepare(engine: Engine, head: Head) -> None:
-    await mark_restored(engine, head)
+    await restore_keys(engine, head)
     await restore_console(engine, head)
 
 

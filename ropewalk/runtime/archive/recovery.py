@@ -163,7 +163,7 @@ class Recovery:
                 await self._add(step.runs)
                 # A blob that came and went within a step is not in the archive, so only the step's end is complete.
                 has_blobs = step.has_blob_store or bool(self._blobs or step.blobs)
-                self.head = step.head
+                self.head = replace(step.head, keys=step.head.keys or self.head.keys)
                 for later in (*(() if has_blobs else step.earlier), moment_of(step.head, step.uncertain_ns)):
                     if not later.includes(moment):
                         continue

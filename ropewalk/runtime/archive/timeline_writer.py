@@ -7,13 +7,14 @@ Checked by: tests/runtime/archive/test_archive.py
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import Final, Self, cast
 
 import msgspec
 from msgspec.structs import replace
 
 from ropewalk.core.codec import checksum
-from ropewalk.errors import Damaged, NotAccepted
+from ropewalk.errors import Damaged, NotAccepted, RopewalkError
 from ropewalk.runtime.archive.layout import (
     CHUNK_BYTES,
     Base,
@@ -60,6 +61,9 @@ _OMITTED_MAX: Final = 20_000
 
 class TimelineWriter:
     """The end of a timeline: `last` is its step number `number`, and `base` its newest base."""
+
+    _keys = b""
+    """The API keys that a step of this writer has stored last."""
 
     def __init__(self, node: Node, timeline: Timeline, number: int, last: Step) -> None:
         self._node, self.timeline, self.number, self.last = node, timeline, number, last
@@ -145,12 +149,21 @@ class TimelineWriter:
             for log in step.head.partitions:
                 await files.partition(step, log)
         head = replace(step.head, time_ns=max(end.time_ns, self.last.head.time_ns), blobs=len(addresses))
+        if (keys := await self._present_keys()) != self._keys:
+            head = replace(head, keys=keys)
         uncertain_ns = head.time_ns - end.complete_ns
         await self._commit(
             Step(head, self.last.cause, self.last.keep_ns, moments[:-1], files.runs, blobs, has_store, uncertain_ns)
         )
-        self._blobs = addresses
+        self._blobs, self._keys = addresses, keys
         self._bytes_since_base += files.record_bytes
+
+    async def _present_keys(self) -> bytes:
+        """Return `Head.keys`. While the key store doesn't answer, steps go on without its changes."""
+        if (export := self._node.cluster.export_keys) is not None:
+            with suppress(RopewalkError):
+                return await export(is_newest=False)
+        return self._keys
 
     async def _commit(self, step: Step) -> None:
         if not await self.timeline.store.write(

@@ -3,11 +3,10 @@
 Checked by: tests/app/test_attention.py
 """
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterator
 from typing import Final
 
 from ropewalk.core.attention import STALLED_S, Finding, ReportingMachine
-from ropewalk.core.keyed import KeyedMachine
 from ropewalk.errors import sentence
 from ropewalk.runtime.partition.local import LocalPartition
 
@@ -31,8 +30,6 @@ def replica_findings(replicas: Collection[LocalPartition]) -> Iterator[Finding]:
         now_ns, machine = replica.clock_ns(), replica.partition.machine
         if isinstance(machine, ReportingMachine):
             yield from machine.findings(now_ns)
-        if isinstance(machine, KeyedMachine):
-            yield from _misrouted(replica.log_name, machine.misrouted)
         yield from _dead_letters(replica, now_ns)
         if replica.leads:
             yield from replica.outbox_findings()
@@ -49,17 +46,6 @@ def _stop_finding(replica: LocalPartition) -> Finding:
         "The node keeps trying to start it." if may_come_back else "See the node's log.",
         patience_s=STALLED_S if may_come_back else 0,
     )
-
-
-def _misrouted(log: str, kinds: Iterable[str]) -> Iterator[Finding]:
-    for kind in sorted(kinds):
-        yield Finding(
-            "routing",
-            f"{log} {kind}",
-            f"A message {kind} has written another partition's key in {log}.",
-            "Reads of that key don't find the write.",
-            "Use the message's own key as `to` of Send. For a deliberate copy, return None from `partition_key`.",
-        )
 
 
 def _dead_letters(replica: LocalPartition, now_ns: int) -> Iterator[Finding]:

@@ -200,7 +200,8 @@ def test_options_that_can_not_work_are_refused_without_showing_secrets(
 def test_a_node_without_access_control_does_not_join_nodes_with_it(one_server: LocalServers, tmp_path: Path) -> None:
     def node(name: str, access: Path | None):
         engine = open_engine(
-            f"nats://{one_server.addresses[0]}?monitor=off&replicas=1&namespace=secured&name={name}&folder={tmp_path / name}"
+            f"nats://{one_server.addresses[0]}?monitor=off&replicas=1&namespace=secured"
+            f"&name={name}&folder={tmp_path / name}"
         )
         return open_guarded_nodes([counters()], engine, access=access, check=False)
 
