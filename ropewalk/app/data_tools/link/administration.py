@@ -17,7 +17,7 @@ from ropewalk.app.data_tools.link.database import LinkedDatabase, TableBusy, ope
 from ropewalk.app.data_tools.link.ddl import capture_function, installation_sql, removal_sql
 from ropewalk.app.data_tools.link.freeze import freeze_sql, writable_tables
 from ropewalk.app.data_tools.link.installation_checks import check_installation
-from ropewalk.app.data_tools.link.left_behind import left_behind
+from ropewalk.app.data_tools.link.left_behind import LeftPart, left_behind
 from ropewalk.app.data_tools.link.outbox import LinkOutbox, NotLinked, divergence_of
 from ropewalk.app.data_tools.link.sources import SourceTable, captured_table, inspect_source, unfit_problem
 from ropewalk.app.data_tools.link.take_back import check_taken_tables, has_taken_tables
@@ -151,7 +151,7 @@ async def read_status(url: str, app: str, code: Registry, *, expects_node: bool 
         head.resumes,
         problems,
         others,
-        parts,
+        {source: [part.description for part in each] for source, each in parts.items()},
         warnings,
         grants_sql(schema) if code.queued else [],
     )
@@ -219,7 +219,7 @@ async def freeze(url: str, app: str, tables: Sequence[FollowedTable]) -> list[st
 
 async def read_left_behind(
     url: str, app: str, tables: Sequence[FollowedTable], code: Registry
-) -> dict[str, list[str]]:
+) -> dict[str, list[LeftPart]]:
     """Return the parts of moving tables that the code doesn't take over, by source."""
     async with open_database(url) as database:
         sources = [await inspect_source(database, link_schema(app), each) for each in tables]
@@ -228,7 +228,7 @@ async def read_left_behind(
 
 async def _left_behind(
     database: LinkedDatabase, sources: Sequence[SourceTable], code: Registry
-) -> dict[str, list[str]]:
+) -> dict[str, list[LeftPart]]:
     parts = {each.table.source: await left_behind(database, each, code.tables[each.table.name]) for each in sources}
     return {name: each for name, each in parts.items() if each}
 

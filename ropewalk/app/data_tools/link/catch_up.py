@@ -95,6 +95,7 @@ class LinkCatchUp:
         """The time at which the unfinished copy first failed."""
         self._is_outdated: bool | None = None
         self._closed_tables: dict[str, bool] | None = None
+        self._broken_tables: list[str] | None = None
         self._queues: dict[int, _GatedQueue] = {}
         self._watermark_ns = self._due_ns = self._step_ns = self._logged_ns = 0
         self._delivered_ns = self._confirmed_ns = 0
@@ -206,6 +207,15 @@ class LinkCatchUp:
             self._closed_tables = tables
             await self.renew_all()
 
+    async def mark_broken(self, tables: list[str]) -> None:
+        """Replace `LinkGate.broken_tables`."""
+        if tables != self._broken_tables:
+            if {*tables} - {*(self._broken_tables or ())} and self._link.pending:
+                # The relay may wait for a delivered command, which must therefore never wait for the relay.
+                await self.wait_for_commands()
+            self._broken_tables = tables
+            await self.renew_all()
+
     async def has_closed_tables(self) -> bool:
         """Return True if all partitions have stored the last `close_tables`. Raises NotAccepted."""
         partitions = self._node.partitions[: count_of(self._node.partitioning)]
@@ -248,8 +258,10 @@ class LinkCatchUp:
                 self._is_outdated = True
             has_changed = self._is_outdated not in (None, gate.is_outdated)
             has_changed |= self._closed_tables not in (None, gate.closed_tables)
+            has_changed |= self._broken_tables not in (None, gate.broken_tables)
             if (time_ns and is_stale) or has_changed:
-                call = Call(SET_GATE, msgspec.json.encode(GateChange(self._is_outdated, self._closed_tables)))
+                change = GateChange(self._is_outdated, self._closed_tables, self._broken_tables)
+                call = Call(SET_GATE, msgspec.json.encode(change))
                 await send_built_in(self._node, call, NO_ID, None, partition)
 
     def _move_watermark(self) -> None:

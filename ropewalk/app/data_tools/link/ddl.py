@@ -114,6 +114,7 @@ BEGIN
             'SELECT to_json(r.*) FROM (SELECT ',
             (SELECT string_agg(quote_ident(attname), ', ') FROM pg_attribute
              WHERE attrelid = relation AND attname = ANY (columns)),
+            CASE WHEN pg_partition_root(relation) IS NOT NULL THEN ', tableoid' END,
             ' FROM ', coalesce(pg_partition_root(relation), relation), ' WHERE (',
             (SELECT string_agg(quote_ident(name), ', ') FROM unnest(key) AS name), ') = (', wanted, ')) r'
         ) INTO data USING changed;
@@ -210,6 +211,10 @@ BEGIN
     ELSIF TG_OP = 'DELETE' THEN
         INSERT INTO {schema}.outbox (kind, source, data) VALUES ('delete', {source}, old_key);
     ELSIF new_row IS DISTINCT FROM old_row THEN
+        -- The partition may be gone before the link has seen it. No column of a table can have this name.
+        IF pg_partition_root(TG_RELID) IS NOT NULL THEN
+            new_row := concat(left(new_row, -1), ',"tableoid":"', TG_RELID, '"}}');
+        END IF;
         INSERT INTO {schema}.outbox (kind, source, data, old_key) VALUES ('upsert', {source}, new_row, old_key);
     END IF;
     RETURN NULL;

@@ -134,7 +134,7 @@ class _OutboxRelay:
             f"{self._app}/{table} bulk",
             f"Readers of the table {table} of {self._app} may have seen part of a transaction.",
             f"It has over {LINK_WHOLE_CHANGES:,} changes, so the link applies it in steps.",
-            "If they must wait instead, declare the table with atomic=True. Or commit smaller transactions.",
+            "If they must wait instead, remove the table's atomic=False. Or commit smaller transactions.",
         )
 
     def note_failure(self, error: RopewalkError) -> None:
@@ -191,8 +191,9 @@ class _OutboxRelay:
                 await self._receiver.read()
 
     async def check_unlinked(self, outbox: LinkOutbox) -> None:
-        """Check the moved tables of a database without an outbox. A dump from before the link has no freeze."""
-        await self._receiver.read()
+        """Check the tables of a database without an outbox. A dump from before the link has no freeze."""
+        if (await self._receiver.read()).token:
+            await self.catch_up.mark_broken(sorted(each.name for each in self._tables.values()))
         await self._check_freezes(outbox)
 
     async def _agree(self, outbox: LinkOutbox) -> bool:
@@ -250,6 +251,9 @@ class _OutboxRelay:
                 LOG.warning("The link of %s: %s", self._app, source.risk)
             if source.problem and outbox.head.fingerprints.get(name):
                 await outbox.store_fingerprint(name, "")
+        await self.catch_up.mark_broken(
+            sorted(each.table.name for each in self._sources.values() if not each.has_triggers)
+        )
         if self._waits_for(self._receiver.state.uncopied):
             return False
         for name in tables:
@@ -345,8 +349,12 @@ class _OutboxRelay:
             return False
         if self._copies != copies:
             entries, bounds, _ = await outbox.entries()
-        if renamed := [name for name, each in self._sources.items() if each.has_other_names(entries)]:
-            if not await self._check_tables(outbox, renamed):
+        if outdated := [
+            name
+            for name, each in self._sources.items()
+            if each.has_other_names(entries) or each.has_lost_partition(entries)
+        ]:
+            if not await self._check_tables(outbox, outdated):
                 return False
             entries, bounds, _ = await outbox.entries()
         # A large transaction may have calls further on, and must not wait with closed tables.

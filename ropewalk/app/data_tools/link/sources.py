@@ -4,6 +4,7 @@ Checked by: tests/app/data_tools/link/test_relay.py, tests/app/data_tools/link/t
             tests/app/data_tools/link/test_migrations.py
 """
 
+import re
 from collections.abc import AsyncIterator, Collection, Iterable
 from contextlib import suppress
 from typing import Final
@@ -49,6 +50,7 @@ WITH RECURSIVE triggers AS (
 SELECT to_json(facts) FROM root, LATERAL (SELECT
     concat(relnamespace::regnamespace, '.', quote_ident(relname)) AS relation,
     relpersistence = 'p' AND (relkind = 'p' OR relkind = 'r' AND NOT EXISTS (SELECT FROM children)) AS is_ordinary,
+    relkind = 'p' AS is_partitioned,
     ARRAY(SELECT attname FROM columns) AS columns,
     ARRAY(SELECT attname FROM columns WHERE attgenerated = 'v') AS virtual_columns,
     root.oid || ARRAY(TABLE children UNION TABLE types UNION TABLE composites) AS oids,
@@ -61,7 +63,8 @@ SELECT to_json(facts) FROM root, LATERAL (SELECT
      WHERE indrelid = root.oid AND indisunique AND indimmediate AND indisvalid AND indpred IS NULL
         AND cardinality(names) = indnkeyatts LIMIT 1) AS unique_index,
     (SELECT count(*) FILTER (WHERE tgrelid = root.oid) = 2 AND bool_and(tgenabled IN ('A', 'O')) FROM triggers)
-        AND obj_description(to_regproc(%(function)s), 'pg_proc')::jsonb @> %(captured)s AS is_captured,
+        AS has_triggers,
+    obj_description(to_regproc(%(function)s), 'pg_proc')::jsonb @> %(captured)s AS captures_all_columns,
     {IS_FROZEN.format(relation="root.oid")} AS is_frozen,
     EXISTS (SELECT FROM triggers WHERE tgenabled = 'O') AS misses_replica_writes,
     (SELECT json_object_agg(attname, typname) FROM bases WHERE typbasetype = 0) AS column_types,
@@ -156,6 +159,10 @@ SELECT convert_to(data, {encoding}), key FROM (
 ) sized WHERE bytes_before < {bytes} ORDER BY bytes_before
 """
 
+_PARTITION: Final = re.compile(rb',"tableoid":"([0-9]+)"\}$')
+_PARTITION_BYTES: Final = 32
+"""The end of a changed row of a partitioned table, as the triggers write it."""
+
 
 class SourceTable(msgspec.Struct, frozen=True):
     """The catalog's facts about a followed table. `relation` is its quoted name, or empty if it doesn't exist."""
@@ -163,13 +170,15 @@ class SourceTable(msgspec.Struct, frozen=True):
     table: FollowedTable
     relation: str = ""
     is_ordinary: bool = False
+    is_partitioned: bool = False
     columns: list[str] = []
     virtual_columns: list[str] = []
     oids: list[str] = []
     """The ids of the table, its partitions and its columns' types."""
     is_readable: bool = False
     unique_index: list[str] | None = None
-    is_captured: bool | None = None
+    has_triggers: bool | None = None
+    captures_all_columns: bool | None = None
     is_frozen: bool = False
     misses_replica_writes: bool = False
     column_types: dict[str, str] | None = None
@@ -208,7 +217,7 @@ class SourceTable(msgspec.Struct, frozen=True):
     @property
     def problem(self) -> str:
         """The reason why the table's changes may not arrive, if any."""
-        if self.defect or self.is_captured:
+        if self.defect or (self.has_triggers and self.captures_all_columns):
             return self.defect
         return f"The triggers on {self.table.source} are missing, disabled or outdated. Run `ropewalk link`."
 
@@ -264,6 +273,15 @@ class SourceTable(msgspec.Struct, frozen=True):
                         if name in row and not labels.issuperset(scalars_in(msgspec.json.decode(row[name]))):
                             return True
         return False
+
+    def has_lost_partition(self, entries: Iterable[LinkEntry]) -> bool:
+        """Return True if a row was written to a partition that the table no longer has."""
+        source, partitions = self.table.source, self.traces.partitions
+        rows = (bytes(each.row) for each in entries if type(each) is RowUpsert and each.source == source)
+        return self.is_partitioned and any(
+            (named := _PARTITION.search(row[-_PARTITION_BYTES:])) and named[1].decode() not in partitions
+            for row in rows
+        )
 
     async def pages(self, database: LinkedDatabase) -> AsyncIterator[list[bytes]]:
         """Yield all rows as JSON. Each page is a transaction of its own, so a copy holds up no vacuum or DDL."""

@@ -1,4 +1,4 @@
-"""The link's checks of a start: a table moves only if it is current and frozen. A missing link needs attention.
+"""The link's checks of a start: a table moves only if it is current and frozen. A linked app needs its link.
 
 Not given:  that no migration alters the source after the check. `ropewalk link` reports that.
 Checked by: tests/app/data_tools/link/test_starts.py
@@ -35,8 +35,11 @@ _ANSWER_S: Final = 3
 """How long a start that moves nothing waits for PostgreSQL."""
 
 
-async def check_moves(machines: Sequence[AppMachine], url: str) -> None:
-    """Freeze the sources of the tables that the code takes over. Raises Rejected if one may differ from its copy."""
+async def check_moves(machines: Sequence[AppMachine], url: str, *, has_link_option: bool) -> None:
+    """Freeze the sources of the tables that the code takes over.
+
+    Raises Rejected if one may differ from its copy, or if the app's link is neither given nor turned off.
+    """
     machine = min(machines, key=lambda each: each.place.partition)
     stored, code = machine.schema, machine.code
     # The last copy had the stored fields, which this deploy may change too.
@@ -61,10 +64,21 @@ async def check_moves(machines: Sequence[AppMachine], url: str) -> None:
             f"{machine.name} can't take over {names}, whose rows may be stale. Nothing was changed. {reason} "
             "To move the rows as they are, use app.table(…, accept_stale=True)."
         )
+    # A copy and an offline split begin no work, and must not have the link.
+    if not (has_link_option or machine.is_draining) and _is_running(stored_link(machine.store)):
+        raise Rejected(
+            f"{machine.name} is linked to PostgreSQL. Without the link, commands would use stale rows, and calls "
+            "would wait in the outbox. Start with --link URL, or with --link off if the link has ended, or with "
+            '--copy if this is not production. In Python, pass `link=URL`, `link="off"` or `copy=True`.'
+        )
     if checked and url:
         await _freeze(machine.name, checked, url, code)
     if names := ", ".join(each.name for each in tables if each not in checked):
         LOG.warning("%s takes over %s with accept_stale, so the rows may be stale.", machine.name, names)
+
+
+def _is_running(link: StoredLink) -> bool:
+    return bool(link.cursor.token) and not link.has_ended
 
 
 async def _check_current(machine: AppMachine, url: str) -> bool:
@@ -134,7 +148,15 @@ async def _freeze(app: str, tables: Sequence[FollowedTable], url: str, code: Reg
 
     parts = await read_left_behind(url, app, tables, code)
     for each in tables:
-        _check_new_fields(app, code.tables[each.name], parts.get(each.source, ()))
+        left = parts.get(each.source, [])
+        _check_new_fields(app, code.tables[each.name], [part.description for part in left])
+        if unlisted := [part for part in left if part.unlisted_name]:
+            raise Rejected(
+                f"{app} can't take over {each.name}: it would lose {'; '.join(part.description for part in unlisted)}"
+                ". Nothing was changed. Declare a column as a field while the table has `follows=`, a unique index "
+                "with `unique`, and a foreign key with `references=`. To move without them, use app.table(…, "
+                f"left_behind={[*code.tables[each.name].left_behind, *(part.unlisted_name for part in unlisted)]!r})."
+            )
     try:
         frozen = await freeze(url, app, tables)
     except (NotAccepted, Rejected) as error:
@@ -157,7 +179,7 @@ async def _freeze(app: str, tables: Sequence[FollowedTable], url: str, code: Reg
         LOG.warning(
             "The move of %s leaves behind %s. In %s, only its own indexes, validators and commands enforce rules.",
             name,
-            "; ".join(left),
+            "; ".join(part.description for part in left),
             app,
         )
 
@@ -181,11 +203,11 @@ def local_links(node: "Node") -> Iterator[StoredLink]:
 
 @contextmanager
 def reporting_missing_link(node: "Node") -> Iterator[None]:
-    """Warn if the app has a link, which this node was not given."""
+    """Report a link that this node was not given, and that began after its start or on another node's replica."""
 
     def findings() -> Iterator[Finding]:
         for link in local_links(node):
-            if link.cursor.token and not link.has_ended:
+            if _is_running(link):
                 yield Finding(
                     "link",
                     node.name,

@@ -2,7 +2,7 @@
 
 A take-back holds an advisory lock for its table, and commits a record. Either closes the table to commands.
 
-Not given:  changes that never reached the mirror, and mirrors that the link's role can't read.
+Not given:  changes that never reached the mirror.
 Checked by: tests/app/data_tools/sql/test_write_guard.py, tests/app/data_tools/link/test_take_back.py
 """
 
@@ -31,6 +31,8 @@ WHERE CASE WHEN NOT pg_try_advisory_xact_lock_shared(hashtext(%(link)s), hashtex
         AND reader.relation = to_regclass(%(link)s || '.state')
         AND database = (SELECT oid FROM pg_database WHERE datname = current_database())) END"""
 """Any role can take an advisory lock, so its holder must also have read the link's state. CASE spares `pg_locks`."""
+
+_UNREADABLE_RECORDS: Final = f"SELECT {_NAME} FROM pg_class WHERE relname = '{TAKEN}' AND NOT ({_IS_READABLE})"
 
 _PERHAPS_TAKEN: Final = f"""
 SELECT relname FROM pg_class t JOIN pg_constraint ON conrelid = t.oid AND conname = '{MARK}'
@@ -64,13 +66,20 @@ async def has_taken_tables(database: LinkedDatabase, app: str) -> bool:
 
 
 async def check_taken_tables(database: LinkedDatabase, app: str) -> None:
-    """Raise Rejected if a mirrored table has changed since `_ropewalk_assert_complete` accepted it."""
+    """Raise Rejected if a mirrored table has changed since `_ropewalk_assert_complete` accepted it.
+
+    Also raises it if this role can't tell.
+    """
+    for [records] in await database.run(_UNREADABLE_RECORDS):
+        raise _unreadable(records, app)
     for [records] in await database.run(_RECORDS):
         taken = await database.run(
-            f"SELECT app, oid, {_NAME}, row_versions, transaction_id "
-            f"FROM {records} JOIN pg_class ON oid = relation WHERE {_IS_READABLE}"
+            f"SELECT app, oid, {_NAME}, row_versions, transaction_id, {_IS_READABLE} "
+            f"FROM {records} JOIN pg_class ON oid = relation"
         )
-        for owner, oid, table, versions, transaction_id in taken:
+        for owner, oid, table, versions, transaction_id, is_readable in taken:
+            if owner == app and not is_readable:
+                raise _unreadable(table, app)
             if owner == app and await database.run(f"SELECT {ROW_VERSIONS} FROM {table}") != [(versions,)]:
                 raise Rejected(
                     f"The mirror {table} has changed since you took its table back, so your table may lack "
@@ -78,3 +87,10 @@ async def check_taken_tables(database: LinkedDatabase, app: str) -> None:
                     f"apply those of `SELECT * FROM {table} WHERE age(xmin) < age('{transaction_id}'::xid)`. "
                     f"Then run `DELETE FROM {records} WHERE relation = {oid}`, and try again."
                 )
+
+
+def _unreadable(table: str, app: str) -> Rejected:
+    return Rejected(
+        f"This role can't read {table}, so it can't check that a table which you took back has all commands of "
+        f"{app}. Nothing was removed. Grant it SELECT on that table and USAGE on its schema, or add --force."
+    )

@@ -103,12 +103,11 @@ BEGIN
         CONTINUE WHEN unfinished = '';
         IF clock_timestamp() > deadline THEN
             IF ignores_work THEN
-                RAISE WARNING 'The link of % is stopped or behind, so commands may still change %.',
-                    app_name, mirrored;
-                EXIT;
+                RAISE 'The link of % is stopped or behind, so commands may still change %.', app_name, mirrored
+                USING HINT = 'Run the app with its link and mirror, check its /health, and try again.';
             ELSIF unfinished IS NULL THEN
                 RAISE 'The link of % is stopped or behind, so the app may have unfinished work.', app_name
-                USING HINT = 'Run the app with its link and mirror, check its /health, and try again. ' || override;
+                USING HINT = 'Run the app with its link and mirror, check its /health, and try again.';
             END IF;
             RAISE '% has unfinished work (%).', app_name, unfinished
             USING HINT = 'Keep the app running until it is done, and try again. `ropewalk job` and '

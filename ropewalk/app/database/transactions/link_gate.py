@@ -17,7 +17,7 @@ from typing import Final
 import msgspec
 
 from ropewalk.app.database.store.overlay import Overlay, Readable
-from ropewalk.app.database.store.schema import LINK_GATE, TIMER_HOLD
+from ropewalk.app.database.store.schema import BROKEN_TABLES, LINK_GATE, TIMER_HOLD
 from ropewalk.app.database.transactions.seeds import time_of
 from ropewalk.app.database.transactions.transaction import Deferred, Transaction
 from ropewalk.app.errors import Refuse
@@ -47,6 +47,8 @@ class LinkGate(msgspec.Struct, array_like=True):
     """The last time at which timers ran without waiting for the link."""
     closed_tables: dict[str, bool] = {}
     """The tables that PostgreSQL takes back, each with True once that has committed."""
+    broken_tables: list[str] = []
+    """The followed tables whose changes don't arrive. Readers find them in `BROKEN_TABLES`, which rarely changes."""
 
 
 class GateChange(msgspec.Struct, frozen=True):
@@ -54,6 +56,7 @@ class GateChange(msgspec.Struct, frozen=True):
 
     is_outdated: bool | None = None
     closed_tables: dict[str, bool] | None = None
+    broken_tables: list[str] | None = None
 
 
 _GATES: Final = msgspec.msgpack.Decoder(LinkGate)
@@ -115,6 +118,8 @@ def remove_gate(store: Overlay) -> None:
     """Begin the term of a leader without a link. It ignores `is_outdated`, but keeps that for the next with one."""
     if stored := store.get(LINK_GATE):
         is_outdated = _GATES.decode(stored).is_outdated
+        if store.get(BROKEN_TABLES):
+            store.writes[BROKEN_TABLES] = b""
         store.writes[LINK_GATE] = msgspec.msgpack.encode(LinkGate(is_outdated=True)) if is_outdated else b""
 
 
@@ -127,6 +132,9 @@ def set_gate(transaction: Transaction, json: bytes, _: bool) -> bytes:
         gate.is_outdated = change.is_outdated
     if change.closed_tables is not None:
         gate.closed_tables = change.closed_tables
+    if change.broken_tables not in (None, gate.broken_tables):
+        gate.broken_tables = change.broken_tables or []
+        transaction.store.writes[BROKEN_TABLES] = " ".join(gate.broken_tables).encode()
     transaction.store.writes[LINK_GATE] = msgspec.msgpack.encode(gate)
     return b"0"
 

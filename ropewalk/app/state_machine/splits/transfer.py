@@ -19,6 +19,7 @@ import msgspec
 
 from ropewalk.app.database.store.keys import END
 from ropewalk.app.database.store.schema import (
+    BROKEN_TABLES,
     COMPAT,
     COUNTS,
     KEY_EPOCH,
@@ -121,7 +122,8 @@ class ShareCopy(msgspec.Struct, array_like=True):
         if shares.before.partitions == 1:
             store.put(ROUTES, NO_ROUTES)
         counts = [COUNTS + prefix for prefix, rule in shares.rules.items() if rule is ShareRule.REPLICATED]
-        common_keys = SCHEMA, ORIGIN, COMPAT, KEY_EPOCH, ROUTES, TIMER_HOLD, LINK_GATE, OPEN_TRANSACTION, *counts
+        of_link = LINK_GATE, BROKEN_TABLES, OPEN_TRANSACTION
+        common_keys = SCHEMA, ORIGIN, COMPAT, KEY_EPOCH, ROUTES, TIMER_HOLD, *of_link, *counts
         common = [(key, value) for key in common_keys if (value := store.get(key))]
         for prefix, moved in self.moved.items():
             store.put(COUNTS + prefix, b"%d" % (int(store.get(COUNTS + prefix) or 0) - sum(moved.values())))

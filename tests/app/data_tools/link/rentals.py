@@ -17,6 +17,7 @@ class Rental(msgspec.Struct):
 
 def rentals(name="rentals", follows="customer", row=Customer, key="id", version=1, **options):
     app = App(name, schema_version=version)
+    options.setdefault("left_behind", ["secret"])
     customers, notes = app.table(row, key=key, follows=follows, **options), app.table(Rental, key="id")
 
     @app.command

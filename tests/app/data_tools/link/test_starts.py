@@ -98,7 +98,7 @@ def test_a_move_does_not_replace_an_unfollowed_column_with_a_default(team, engin
 def test_a_move_that_cannot_be_checked_needs_accept_stale(team, engine, caplog):
     assert_move_refused(engine, None, "Start with --link")
     assert_move_refused(engine, f"{team.url}_missing", "can't confirm")
-    with (moved := rentals(follows=None, accept_stale=True)).open(engine):
+    with (moved := rentals(follows=None, accept_stale=True)).open(engine, link="off"):
         assert len(moved.rows()) == 2
     assert "may be stale" in caplog.text
 
@@ -231,7 +231,7 @@ def test_a_restored_app_that_was_inspected_without_the_link_still_takes_no_comma
     catch_up(team, moved, engine)
     done = run("restore", str(backup), "--engine", restored := f"sqlite:{tmp_path}/restored")
     assert done.exit_code == 0
-    with moved.open(restored):
+    with moved.open(restored, copy=True):
         moved.rename.call_sync(1, "without the link")
     team.server.run(f"ALTER ROLE {team.name} NOLOGIN")
     with moved.open(restored, link=team.url):
@@ -326,7 +326,7 @@ def test_a_moved_table_keeps_its_triggers_while_it_can_be_written(team, engine, 
 def test_a_move_freezes_its_source_until_it_is_taken_back(team, app, engine):
     team(f"{AUDIT}; CREATE TABLE shop (id int PRIMARY KEY); INSERT INTO shop VALUES (1)")
     team("ALTER TABLE customer ADD shop int REFERENCES shop ON DELETE CASCADE")
-    catch_up(team, moved := rentals(follows=None), engine)
+    catch_up(team, moved := rentals(follows=None, left_behind=["secret", "shop"]), engine)
     assert status(team, team.link(moved)).other_tables == []
     team.link(app, partial(install, force=True))
     for write in UPDATE, "INSERT INTO customer VALUES (3)", "DELETE FROM customer", "TRUNCATE customer":
@@ -378,8 +378,13 @@ def test_the_rules_and_columns_that_a_move_leaves_behind_are_named(team, app, en
         "the type character varying(9) of name",
     ]
     assert status(team, app).left_behind == {"customer": [*parts, "the unique index customer_name_id_key"]}
+    with pytest.raises(Rejected) as refusal, rentals(follows=None).open(engine, link=team.url):
+        pass
+    names = ["secret", "shop", "customer_shop_fkey", "shop_boss_fkey", "customer_name_id_key"]
+    assert f"left_behind={names}" in str(refusal.value)
+    team("BEGIN; UPDATE customer SET shop = NULL; ROLLBACK")
     moved = App("rentals", dropped=["Rental"])
-    moved.table(app.code.tables["Customer"].row_type).unique("name")
+    moved.table(app.code.tables["Customer"].row_type, left_behind=["secret", "shop", "shop_boss_fkey"]).unique("name")
     with moved.open(engine, link=team.url):
         assert f"leaves behind {'; '.join(parts)}. " in caplog.text
 
@@ -446,13 +451,10 @@ def test_an_empty_app_starts_no_mirror_until_it_has_the_link(team, app, tmp_path
     assert all(tokens)
 
 
-def test_a_missing_link_needs_attention_until_it_is_ended(team, tmp_path, caplog):
-    async def warns():
-        caplog.clear()
-        async with app.open(engine) as node:
-            is_listed = "without the link" in str(node.cluster.attention.entries())
-        assert is_listed == ("without the link" in caplog.text)
-        return is_listed
+def test_a_start_without_the_link_is_refused_until_that_is_ended(team, tmp_path):
+    def start(**options):
+        with app.open(engine, **options):
+            pass
 
     async def end():
         async with app.open(engine, link="off") as node:
@@ -460,9 +462,11 @@ def test_a_missing_link_needs_attention_until_it_is_ended(team, tmp_path, caplog
 
     app, engine = team.link(rentals(follows=None)), f"sqlite:{tmp_path}"
     for _ in range(2):
-        assert not asyncio.run(warns())
+        start()
         catch_up(team, app, engine)
-        assert asyncio.run(warns())
+        with pytest.raises(Rejected, match=r"--link URL.*--link off.*--copy"):
+            start()
+        start(copy=True)
         asyncio.run(end())
     with pytest.raises(Rejected, match="still follows"), rentals().open("memory:", link="off"):
         pass
@@ -508,3 +512,40 @@ def test_a_dump_from_before_the_link_is_reported_as_a_second_writer(team, moved,
     with moved.open(engine, link=team.url):
         team("DROP SCHEMA ropewalk_link_rentals CASCADE")
         until_sync(lambda: "PostgreSQL accepts writes to it" in caplog.text)
+
+
+@pytest.mark.parametrize("partitions", [1, 3])
+@pytest.mark.parametrize(
+    "loss", ["ALTER TABLE customer DISABLE TRIGGER USER", "DROP SCHEMA ropewalk_link_rentals CASCADE"]
+)
+def test_only_the_readers_of_a_table_without_its_triggers_fail(team, app, tmp_path, loss, partitions):
+    def rows():
+        try:
+            return app.rows.__self__.using(deadline_s=0.3).call_sync()
+        except RopewalkError as error:
+            return str(error)
+
+    with app.open(f"sqlite:{tmp_path}", link=team.url, partitions=partitions):
+        until_sync(lambda: rows() == [[1, "ada"], [2, "ben"]], every_s=0.02)
+        team(f"{loss}; {UPDATE}")
+        until_sync(lambda: "may be stale" in rows(), every_s=0.02)
+        with pytest.raises(RopewalkError):
+            until_sync(lambda: app.rent.using(deadline_s=0.3).call_sync("for ", 1), every_s=0.02)
+        app.rent.call_sync("for nobody")
+        team.link(app, resume)
+        until_sync(lambda: rows() == [[1, "ADA"], [2, "BEN"]], every_s=0.02)
+
+
+@pytest.mark.parametrize("is_dropped", [False, True])
+def test_a_partition_that_came_and_went_between_two_checks_leaves_no_rows(team, tmp_path, caplog, is_dropped):
+    team("DROP TABLE customer; CREATE TABLE customer (id int PRIMARY KEY, name text) PARTITION BY LIST (id)")
+    catch_up(team, app := team.link(rentals()), engine := f"sqlite:{tmp_path}")
+    team("CREATE TABLE p1 PARTITION OF customer FOR VALUES IN (1)")
+    team("INSERT INTO customer VALUES (1, 'ada')")
+    if is_dropped:
+        team("DROP TABLE p1")
+    caplog.clear()
+    with caplog.at_level("INFO", "ropewalk"):
+        catch_up(team, app, engine)
+    with app.open(engine, link=team.url):
+        assert (app.rows(), "is copying" in caplog.text) == ([] if is_dropped else [[1, "ada"]], is_dropped)

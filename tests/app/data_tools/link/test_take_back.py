@@ -127,6 +127,16 @@ def test_a_record_closes_only_an_unfrozen_table_even_if_it_is_unreadable(team):
     assert asyncio.run(closed()) == {}
 
 
+@pytest.mark.parametrize("table", ["client", "_ropewalk_taken"])
+def test_a_role_that_cannot_check_a_take_back_removes_the_link_only_by_force(team, app, table):
+    team(f"""CREATE TABLE client (CONSTRAINT {MARK} CHECK (true)); CREATE TABLE _ropewalk_taken AS
+        SELECT 'client'::regclass AS relation, 'rentals' AS app, 0 AS row_versions, 0 AS transaction_id;
+        REVOKE ALL ON {table} FROM {team.name}""")
+    with pytest.raises(Rejected, match=f"can't read public.{table},"):
+        team.link(app, partial(remove, force=False))
+    team.link(app, partial(remove, force=True))
+
+
 def test_an_advisory_lock_closes_a_table_only_if_its_holder_has_read_the_link(team, app):
     async def closed():
         async with open_database(team.url) as database:
