@@ -299,11 +299,10 @@ async def test_no_caller_takes_a_held_seat_while_the_database_is_awaited(shop, p
         assert await held.call() == [1, 3, 9]
 
 
-@pytest.mark.parametrize("has_link", [False, True])
-async def test_timers_do_not_wait_for_a_missing_or_stalled_link(shop, monkeypatch, has_link):
+async def test_timers_do_not_wait_for_a_stalled_link(shop, monkeypatch):
     reopen = await outage(shop, 2)
     monkeypatch.setattr(link_progress, "_STALLED_S", 0)
-    async with reopen(f"{shop.url}_missing" if has_link else None):
+    async with reopen(f"{shop.url}_missing"):
         assert await history_of(4) == ["release"] * 4
         assert await held.call() == []
 

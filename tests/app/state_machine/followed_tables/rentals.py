@@ -3,10 +3,12 @@
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import msgspec
 
 from ropewalk import App, Flow
+from ropewalk.app.data_tools.link import start_checks
 from ropewalk.app.data_tools.link.receiver import LinkReceiver
 from ropewalk.app.node.background.event_delivery import wait_for_inbox
 from ropewalk.app.state_machine.followed_tables.messages import LinkedCall, RowDeletion, RowUpsert
@@ -115,9 +117,11 @@ class Relay(LinkReceiver):
 
 @asynccontextmanager
 async def linked(code, engine="memory:", **options):
-    async with code.app.open(engine, **options) as node:
-        await (relay := Relay(node)).read()
-        yield relay
+    # The test is the link, which the start can't know.
+    with patch.object(start_checks, "_is_running", return_value=False):
+        async with code.app.open(engine, **options) as node:
+            await (relay := Relay(node)).read()
+            yield relay
 
 
 APP, MOVED = rentals().app, rentals(follows=None).app
