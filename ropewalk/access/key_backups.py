@@ -64,7 +64,7 @@ async def restore_keys(engine: Engine, head: Head) -> None:
     """Give the keys and marks to an engine that is about to receive a backup. Its own revocations stay."""
     if not may_have_grants(head):
         return
-    commands: list[object] = [storing_marks({RESTORED, SECURED} if head.access == "secured" else {RESTORED})]
+    commands: list[msgspec.Struct] = [storing_marks({RESTORED, SECURED} if head.access == "secured" else {RESTORED})]
     if head.keys:
         saved = msgspec.json.decode(head.keys, type=_SavedKeys)
         starts = range(0, len(saved.grants), _RESTORED_AT_ONCE)

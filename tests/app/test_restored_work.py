@@ -10,8 +10,9 @@ import pytest
 
 from ropewalk import App, Flow, this_step
 from ropewalk.app.database.store.schema import KEY_EPOCH
-from ropewalk.app.database.transactions.key_epochs import NUMBER_BYTES
+from ropewalk.app.database.transactions.key_epochs import NUMBER_BYTES, current
 from ropewalk.core.codec import Kind
+from ropewalk.core.event_feed import Feed
 from ropewalk.core.mailbox import Evaluated
 from tests import patient_httpx as httpx
 from tests.cli.running import asked, ropewalk, running
@@ -169,6 +170,16 @@ def test_a_resent_request_gets_its_first_keys_and_a_month_later_new_ones(partiti
         assert keys_of("cart-6") == other
         test.advance(days=30)
         assert len(keys_of("cart-8") | keys_of("cart-7") | first | other) == 8
+
+
+def test_stored_epochs_and_seeds_of_events_are_read():
+    begun, resting = bytes.fromhex("00000000000000070000000000000064"), bytes.fromhex("0000000000000007")
+    assert current(begun, time_ns=109, period_ns=10) == begun
+    assert current(begun, time_ns=110, period_ns=10).hex() == "0000000000000008000000000000006e"
+    assert current(resting, time_ns=110, period_ns=10).hex() == "0000000000000007000000000000006e"
+    (feed := Feed()).load(b"\x92\x01\x91\x93\x01\x02\x95\xa1k\xa1s\xc4\x00\xc4\x00\xc4\x01x")
+    assert feed.behind(0, limit=1)[0].event.seed == b"x"
+    assert feed.canonical() == b"\x92\x01\x91\x93\x01\x02\x94\xa1k\xa1s\xc4\x00\xc4\x00"
 
 
 def test_the_restore_command_rests_the_epoch_of_keys(tmp_path):

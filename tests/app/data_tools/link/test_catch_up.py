@@ -338,3 +338,4 @@ async def test_a_stored_gate_is_read():
     assert stored_gate({LINK_GATE: b"\x94\x07\x09\xc2\xc3"}) == LinkGate(7, 9, is_agreed=False, is_outdated=True)
     assert stored_gate({LINK_GATE: b"\x95\x07\x00\xc2\xc2\x05"}) == LinkGate(7, overtaken_ns=5)
     assert stored_gate({LINK_GATE: b"\x96\x07\x00\xc2\xc2\x00\x81\xa4Seat\xc3"}).closed_tables == {"Seat": True}
+    assert stored_gate({LINK_GATE: b"\x97\x07\x00\xc2\xc2\x00\x80\x91\xa4Seat"}).broken_tables == ["Seat"]

@@ -65,7 +65,7 @@ async def test_a_call_from_before_the_deadline_answers_after_an_outage(shop, par
 async def test_the_timely_answers_of_a_stalled_link_become_dead_letters(shop, monkeypatch, is_delayed):
     monkeypatch.setattr(link_progress, "_STALLED_S", 0)
     runs, reopen = await outage(shop, 1, datetime.now(UTC) + timedelta(minutes=30) if is_delayed else None)
-    async with reopen(None):
+    async with reopen(f"{shop.url}_missing"):
         assert [await run.result(timeout_s=60) for run in runs] == [None] * 6
     async with reopen(shop.url) as node:
         [journal] = node.companions["checkouts-workflows"].replicas
