@@ -3,9 +3,9 @@
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from types import SimpleNamespace
-from unittest.mock import patch
 
 import msgspec
+import pytest
 
 from ropewalk import App, Flow
 from ropewalk.app.data_tools.link import start_checks
@@ -118,7 +118,8 @@ class Relay(LinkReceiver):
 @asynccontextmanager
 async def linked(code, engine="memory:", **options):
     # The test is the link, which the start can't know.
-    with patch.object(start_checks, "_is_running", return_value=False):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(start_checks, "_is_running", lambda _: False)
         async with code.app.open(engine, **options) as node:
             await (relay := Relay(node)).read()
             yield relay
