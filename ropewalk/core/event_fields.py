@@ -18,7 +18,14 @@ JsonSchema: TypeAlias = dict[str, Any]
 _NODES_MAX: Final = 10_000
 """Bounds the work on a schema that another team has written."""
 
-_JSON_TYPES: Final = {"str": "string", "int": "integer", "float": "number", "bool": "boolean", "NoneType": "null"}
+_JSON_TYPES: Final = {
+    "str": "string",
+    "int": "integer",
+    "float": "number",
+    "bool": "boolean",
+    "NoneType": "null",
+    "list": "array",
+}
 
 
 class ReadField(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -75,6 +82,11 @@ class SchemaFields:
         nodes = [node for name in field.names for node in self._nodes.get(path_below(field.parent, name), ())]
         types = [_types(each) for each in nodes]
         return set[str]().union(*types) if all(types) else set()
+
+    def allows(self, field: ReadField, value: object) -> bool:
+        """Return True if a field may have the JSON type of a value."""
+        types, own = self.types_of(field), _JSON_TYPES.get(type(value).__name__, "object")
+        return not types or own in types or (own == "integer" and "number" in types)
 
     def _add(self, path: str, node: Any, enclosing: Set[str]) -> None:
         """Add a subschema. `enclosing` has the definitions around it, to which it may refer again."""

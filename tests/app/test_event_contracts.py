@@ -46,17 +46,17 @@ async def charge_first_order(folder, *, is_declared=True):
 
 
 @pytest.mark.parametrize("is_declared", [False, True])
-async def test_a_default_in_place_of_a_renamed_field_is_logged_once_and_is_a_notice(tmp_path, caplog, is_declared):
+async def test_an_event_with_a_renamed_field_is_a_dead_letter_and_one_notice(tmp_path, caplog, is_declared):
     await charge_first_order(tmp_path, is_declared=is_declared)
     async with (
         served(orders_app(RENAMED, is_declared=is_declared), tmp_path) as orders,
         served(billing_app(orders.url, VIEW), tmp_path) as billing,
     ):
         await orders.place("b", "c")
-        assert await billing.charged("c") == {"a": 15, "b": 10, "c": 10}
+        await until(lambda: any("2 dead letters" in each for each in billing.listed("dead_letters")))
+        assert await billing.charged() == {"a": 15}
         [notice] = billing.listed("subscriber_fields")
-        assert billing.node.cluster.attention.entries() == []
-    assert notice.startswith("orders has renamed or dropped `tip` in its events 'placed'. charge of billing reads")
+    assert notice.startswith("orders has renamed or dropped `tip` in its events 'placed'. charge of billing gets")
     assert [each for each in caplog.messages if "renamed or dropped" in each] == [notice]
 
 
@@ -71,7 +71,6 @@ async def test_a_strict_handler_s_dead_letter_can_be_retried_only_once_it_reads_
                 lambda: sum("Its Placed has euros, street, gratuity" in each for each in caplog.messages) == 2
             )
             assert await billing.charged() == {"a": 15}
-            assert not [each for each in caplog.messages if "reads its default" in each]
         both = billing_app(orders.url, BOTH_NAMES, strict=True, accept_dropped=["tip", "gratuity"])
         async with served(both, tmp_path) as billing:
             await billing.command("dead-letters", "retry")
@@ -270,13 +269,12 @@ async def test_a_key_that_only_reads_events_registers_under_its_own_name(tmp_pat
 
 def verdicts(view, *events):
     """Return for each partition and data whether a subscriber then reports a lost field."""
-    check, marks = FieldCheck(billing_app(NOWHERE, view).code, "orders"), {}
+    check = FieldCheck(billing_app(NOWHERE, view).code, "orders")
     source, results = App("orders"), []
     for time_ns, (partition, data) in enumerate(events, 10):
         event = EventView(1, time_ns, "placed", "a", None, stamp=undeclared(source.code).stamp_of(data))
-        _, new_marks = check.judge(event, partition, "orders", marks)
-        marks |= new_marks
-        results.append(any(check.notices("orders", marks)))
+        check.checked(partition, event)
+        results.append(any(check.notices("orders", check.marks.new)))
     return results
 
 

@@ -14,9 +14,11 @@ from typing import Any, Generic, Protocol, TypeVar, overload
 import msgspec
 from msgspec.structs import replace
 
+from ropewalk.app.callables.calls.event_fields import PlacedClass, classes_in
 from ropewalk.app.callables.calls.results import declared_members
 from ropewalk.app.callables.json_types import types_of
-from ropewalk.app.database.evolution.stamps import AppCode, decoded, encoded, undeclared
+from ropewalk.app.database.evolution.shapes import name_of
+from ropewalk.app.database.evolution.stamps import AppCode, Declared, decoded, encoded, undeclared
 from ropewalk.app.database.rows.classes import has_fields
 from ropewalk.app.database.rows.codecs import INVALID, Codec, reason_of, to_finite_json, to_json
 from ropewalk.app.database.rows.encodings import encoding_classes
@@ -29,6 +31,7 @@ from ropewalk.app.database.transactions.transaction import current
 from ropewalk.app.errors import AppUsageError, user_line
 from ropewalk.coordination.jobs.messages import RELEASE_BYTES
 from ropewalk.core.codec import encode_value
+from ropewalk.core.event_fields import path_below
 from ropewalk.core.json_layouts import Layout
 from ropewalk.core.machine import Event
 
@@ -121,6 +124,7 @@ def publish(code: Publisher, kind: str, subject: str, data: object) -> None:
         plain = msgspec.json.decode(json)
         stamp = b"" if type(data) in NATIVE or type(data) is float else undeclared(code).stamp_of(data)
         if stamp:
+            stamp = code.derived[_stamp, code, kind, stamp]
             is_untyped = declared[kind].codec.has_any if declared else not has_fields(type(data))
             types = types_of(data) if is_untyped and plain != data else None
             if classes := encoding_classes(data):
@@ -139,3 +143,26 @@ def _extended(stamp: bytes, types: bytes, classes: tuple[type, ...]) -> bytes:
     """Return an event's stamp with the types that its JSON lacks, and the classes that seal it."""
     whole = replace(decoded(stamp), types=msgspec.json.decode(types), sealed_by=[*map(tag_of_class, classes)])
     return stamp[:RELEASE_BYTES] + encoded(whole)
+
+
+def _stamp(code: Publisher, kind: str, plain: bytes) -> bytes:
+    """Add to the stamp of an event's data what a subscriber can't learn without the source's code."""
+    stamp, dicts = decoded(plain), list[PlacedClass]()
+    if kind in code.event_kinds:
+        declared = Declared.of_codec(code, code.event_kinds[kind].codec)
+        names = {name_of(key) for key in declared.shapes if key not in declared.classes}
+        dicts = [each for each in classes_in(declared.root, declared.shapes) if each.name in names]
+    members: dict[str, list[str]] = {}
+    for each in dicts:
+        members.setdefault(each.path, []).extend(each.shape.fields)
+    converted: dict[int, list[str]] = {}
+    for cls in (*classes_in(stamp.actual, stamp.shapes), *dicts):
+        for migration in code.chain.concerning({cls.name, *cls.shape.bases}):
+            if migration.convert:
+                # A later rename, or an alias, gives a changed field another name.
+                changes = migration.changes if {*(migration.changes or [""])} <= cls.shape.fields.keys() else None
+                paths = [path_below(cls.path, each) for each in sorted(changes)] if changes else [cls.path]
+                converted.setdefault(migration.number, []).extend(paths)
+    is_rolled_back = any(code.release in each.releases[:-1] for each in code.stored_schemas.values())
+    whole = replace(stamp, dicts=members, converted=converted, is_rolled_back=is_rolled_back)
+    return plain if whole == stamp else plain[:RELEASE_BYTES] + encoded(whole)

@@ -77,7 +77,7 @@ class TopicSubscription:
     `route` returns the command for a message, or no bytes to skip it. `processed` waits until the delivered commands
     have run, and a page has at most `page_limit` of them. `after` and `accept_missed` are as in `App.subscribe`.
     `while_connected` runs for as long as a consumer is open. It gets a function that reads the partitions' ends, and
-    one that waits until those are processed.
+    one that waits until those are processed. `routed` is awaited before each delivery.
     """
 
     own: ServiceHandle
@@ -85,6 +85,7 @@ class TopicSubscription:
     route: Callable[[KafkaMessage], bytes]
     processed: Callable[[], Awaitable[None]]
     _: KW_ONLY
+    routed: Callable[[], Awaitable[None]]
     after: Mapping[str, int]
     accept_missed: bool
     while_connected: Callable[
@@ -176,6 +177,7 @@ class TopicSubscription:
 
     async def _deliver(self, deliveries: list[Delivery]) -> None:
         if deliveries:
+            await self.routed()
             await deliver_in_order(self.own.partitions[0], deliveries)
         if any(each.letters for each in deliveries):
             await self.processed()

@@ -10,6 +10,7 @@ from ropewalk.coordination.workflows.limits import SIGNALS_MAX
 from ropewalk.events.kafka import KafkaTopic
 from ropewalk.observability.metrics import REGISTRY
 from tests import patient_httpx as httpx
+from tests.app.teams import placed_with
 from tests.cli.running import asked, ropewalk, running
 from tests.events.kafka.apps import expect, numbered, problem_of, reader_of
 from tests.events.kafka.brokers import REAL_SERVERS
@@ -313,6 +314,23 @@ def take(key: str, value: TYPE) -> None:
     with running("serve", "after:app", "--engine", "sqlite:data", folder=tmp_path) as server:
         ropewalk("dead-letters", "retry", "--url", server.url)
         until_sync(lambda: taken(server) == [0, "one", 2, None, 3])
+
+
+def test_a_renamed_member_is_a_dead_letter_after_a_restart(kafka, tmp_path):
+    topic, app, tips = kafka.topic(), App("reader"), []
+
+    @app.subscribe(topic)
+    def take(key: str, sale: placed_with("tip")) -> None:
+        tips.append(sale.tip)
+
+    async def read(value, is_done):
+        kafka.produce(topic, [("ada", value)])
+        async with app.open(f"sqlite:{tmp_path}") as node:
+            await until(lambda: is_done(node))
+
+    asyncio.run(read('{"euros": 10, "tip": 5}', lambda _: tips))
+    asyncio.run(read('{"euros": 10, "gratuity": 5}', lambda node: 0 in tips or node.replicas[0].partition.aside))
+    assert {*tips} == {5}
 
 
 def test_a_header_whose_name_is_not_utf_8_makes_only_its_message_a_dead_letter(mock, caplog):

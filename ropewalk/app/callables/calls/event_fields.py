@@ -1,11 +1,12 @@
 """The fields in an event's data: those that its handler reads, and those that its source's classes have.
 
-Not given:  the fields of a dict, of a named tuple, or of a class inside itself.
+Not given:  the fields of an undeclared dict, of a named tuple, or of a class inside itself.
 Checked by: tests/app/test_event_contracts.py
 """
 
 import re
 from collections.abc import Iterator, Set
+from functools import lru_cache
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
@@ -52,10 +53,18 @@ class HandlerField(NamedTuple):
     is_required: bool
 
 
+class ReadObject(NamedTuple):
+    """The objects at a path in a handler's data: all `names` that it knows, and the defaults that each has."""
+
+    path: str
+    names: frozenset[str]
+    optional: list[ReadField]
+
+
 def declared_fields(declared: Declared) -> list[HandlerField]:
     """Return the fields of a handler's type, outer ones first."""
     fields: dict[str, HandlerField] = {}
-    for cls in islice(_classes("", declared.root, declared.shapes, frozenset(), is_certain=True), _CLASSES_MAX):
+    for cls in classes_in(declared.root, declared.shapes):
         parent = fields.get(cls.path.rstrip("[]{}"))
         is_needed = cls.is_certain and (parent is None or parent.is_required)
         for name in cls.shape.fields:
@@ -65,9 +74,46 @@ def declared_fields(declared: Declared) -> list[HandlerField]:
     return [*fields.values()]
 
 
+def read_objects(declared: Declared) -> list[ReadObject]:
+    """Return the places of a handler's classes."""
+    places: dict[str, list[PlacedClass]] = {}
+    for cls in classes_in(declared.root, declared.shapes):
+        places.setdefault(cls.path, []).append(cls)
+    objects = []
+    for path, classes in places.items():
+        names = {name for each in classes for name in (*each.shape.fields, *each.shape.aliases, *each.shape.head)}
+        first = classes[0]
+        optional = [_field_of(first, each) for each in dict.fromkeys([*first.shape.defaults, *first.shape.optional])]
+        shared = [field for field in optional if all(each.has(field) for each in classes)]
+        objects.append(ReadObject(path, frozenset(names), shared))
+    return objects
+
+
+def ignores(declared: Declared, path: str) -> bool:
+    """Return True if a handler's classes have no field that leads to a path."""
+    names = {each.path: each.names for each in read_objects(declared)}
+    parent = ""
+    for step in _steps_of(path):
+        if step in ("[]", "{}"):
+            parent += step
+        elif step not in names.get(parent, [step]):
+            return True
+        else:
+            parent = path_below(parent, step)
+    return False
+
+
+def classes_in(root: Kind, shapes: Shapes) -> list[PlacedClass]:
+    """Return the classes in a type, outer ones first."""
+    return [*islice(_classes("", root, shapes, frozenset(), is_certain=True), _CLASSES_MAX)]
+
+
 def written_classes(stamp: Stamp, path: str) -> list[PlacedClass]:
-    """Return the source's classes at a path in an event's data."""
-    return _classes_at(path, stamp.actual, stamp.shapes)
+    """Return the source's classes at a path in an event's data. All its declared dicts count as one class."""
+    classes = _classes_at(path, stamp.actual, stamp.shapes)
+    if path in stamp.dicts:
+        classes.append(PlacedClass(path, "TypedDict", Shape(dict.fromkeys(stamp.dicts[path])), is_certain=False))
+    return classes
 
 
 def lacking_type(stamp: Stamp, reader: Declared, field: ReadField) -> str:
@@ -85,8 +131,15 @@ def lacking_type(stamp: Stamp, reader: Declared, field: ReadField) -> str:
 
 def is_absent(data: Any, field: ReadField) -> bool:
     """Return True if decoded JSON has an object in the place of a field's class, and that object lacks the field."""
+    return any(field.names.isdisjoint(each) for each in objects_at(data, field.parent))
+
+
+def objects_at(data: Any, path: str) -> list[dict[Any, Any]]:
+    """Return the objects at a path in decoded JSON."""
+    if not path:
+        return [data] if isinstance(data, dict) else []
     values = [data]
-    for step in _STEPS.findall(field.parent):
+    for step in _steps_of(path):
         objects = [each for each in values if isinstance(each, dict)]
         if step == "[]":
             values = [item for each in values if isinstance(each, list) for item in each]
@@ -94,7 +147,12 @@ def is_absent(data: Any, field: ReadField) -> bool:
             values = [item for each in objects for item in each.values()]
         else:
             values = [each.get(step) for each in objects]
-    return any(isinstance(each, dict) and field.names.isdisjoint(each) for each in values)
+    return [each for each in values if isinstance(each, dict)]
+
+
+@lru_cache(1_024)
+def _steps_of(path: str) -> list[str]:
+    return _STEPS.findall(path)
 
 
 def _field_of(cls: PlacedClass, name: str) -> ReadField:
@@ -103,8 +161,7 @@ def _field_of(cls: PlacedClass, name: str) -> ReadField:
 
 
 def _classes_at(path: str, root: Kind, shapes: Shapes) -> list[PlacedClass]:
-    classes = islice(_classes("", root, shapes, frozenset(), is_certain=True), _CLASSES_MAX)
-    return [each for each in classes if each.path == path]
+    return [each for each in classes_in(root, shapes) if each.path == path]
 
 
 def _classes(

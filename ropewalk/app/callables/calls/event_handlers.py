@@ -11,6 +11,14 @@ from typing import Any, Final, NamedTuple, Protocol
 import msgspec
 
 from ropewalk.app.callables.calls.contracts import HandlerContract, listed_in
+from ropewalk.app.callables.calls.doubts import (
+    NO_DOUBTS,
+    Doubts,
+    check_lost,
+    default_advice,
+    split_doubts,
+    with_doubts,
+)
 from ropewalk.app.callables.calls.event_fields import HandlerField, declared_fields, is_absent, lacking_type
 from ropewalk.app.callables.calls.functions import Command
 from ropewalk.app.callables.json_types import with_types
@@ -30,7 +38,7 @@ from ropewalk.app.database.rows.sealed_values import opened_json
 from ropewalk.app.database.transactions.inbox import InboxEntry
 from ropewalk.app.database.transactions.queue import moment_of
 from ropewalk.app.database.transactions.seeds import time_of, with_time
-from ropewalk.app.database.transactions.transaction import Transaction
+from ropewalk.app.database.transactions.transaction import Parked, Transaction
 from ropewalk.app.errors import AppUsageError, line_of
 from ropewalk.core.codec import checksum
 from ropewalk.core.event_fields import ReadField
@@ -41,6 +49,8 @@ from ropewalk.events.messages import ReceivedEvent
 
 _ATTRIBUTES: Final = ("kind", "time", "trace")
 _SEALED: Final = SEALED_MEMBER.encode()
+_MIGRATION: Final = "migration"
+"""The attribute that only the run adds, since the code that retries a dead letter may be the first to take it."""
 _UNKNOWN: Final = Stamp()
 _MEMBERS: Final = msgspec.json.Decoder(dict[str, msgspec.Raw])
 
@@ -61,12 +71,25 @@ class EventSource(msgspec.Struct, frozen=True):
         return {self.name, self.renamed_from or self.name}
 
 
+class AnnouncedHandler(msgspec.Struct, frozen=True):
+    """A handler of a release that has started when the last deployed one was `after`."""
+
+    name: str
+    contract: HandlerContract
+    after: bytes
+
+
+class AwaitedHandler(Parked):
+    """An event of a kind that only a later release gives to its handler."""
+
+
 class Subscriber(AppCode, Protocol):
     """The part of an app's `Registry` that describes its subscriptions."""
 
     sources: dict[str, EventSource]
     handlers: dict[tuple[str, str], Command[Any, Any]]
     accepted_drops: dict[str, Collection[str]]
+    accepted_conversions: dict[str, Collection[int]]
 
     def source_of(self, handler: str) -> AppCode | None:
         """Return the app whose events a command handles, if it runs on the same nodes."""
@@ -93,9 +116,9 @@ def check_handler(function: Callable[..., Any]) -> None:
     """Raise AppUsageError unless an event can supply a function's parameters."""
     parameters = signature_of(function).parameters
     named = {name for name, each in parameters.items() if each.kind is each.KEYWORD_ONLY}
-    if len(parameters) - len(named) not in (1, 2) or not named.issubset(_ATTRIBUTES):
+    if len(parameters) - len(named) not in (1, 2) or not named.issubset((*_ATTRIBUTES, _MIGRATION)):
         mistake = "A handler takes the event's subject, and optionally its data. After `*` it may take"
-        raise AppUsageError(f"{mistake} `kind`, `time` and `trace`.", where=line_of(function))
+        raise AppUsageError(f"{mistake} `kind`, `time`, `trace` and `migration`.", where=line_of(function))
 
 
 def handler_contracts(code: Subscriber) -> dict[str, HandlerContract]:
@@ -123,12 +146,26 @@ def handlers_by_event(code: Subscriber) -> dict[tuple[str, str], tuple[str, Hand
     return {event: (name, each) for name, each in (later | handler_contracts(code)).items() for event in each.events}
 
 
+def is_deployed_by(code: Subscriber, release: bytes) -> bool:
+    """Return True if this code is a release, or was first deployed before it."""
+    return release == code.release or code.is_newer(release, None)
+
+
 def message_for(
-    code: Subscriber, source: str, event: ReceivedEvent, trace: Mapping[str, str], stamp: bytes, seed: bytes = b""
+    code: Subscriber,
+    source: str,
+    event: ReceivedEvent,
+    trace: Mapping[str, str],
+    stamp: bytes,
+    seed: bytes = b"",
+    doubts: Doubts = NO_DOUBTS,
+    announced: AnnouncedHandler | None = None,
 ) -> bytes:
     """Return the inbox message that runs an event's handler, if it has one. Its arguments are validated only then."""
     if (found := code.derived[handlers_by_event, code].get((source, event.kind))) is None:
-        return b""
+        if announced is None:
+            return b""
+        found, doubts = (announced.name, announced.contract), Doubts(awaits=(source, event.kind, announced.after))
     command, handler = found
     positional, rule = handler.positional, handler.rule
     attributes = zip(_ATTRIBUTES, (event.kind, moment_of(event.time_ns), trace), strict=True)
@@ -142,7 +179,8 @@ def message_for(
             values[positional[0]] = int(event.subject)
     arguments = to_json(values)
     seed = with_time(seed or checksum(to_json((event.log, event.number, event.time_ns))), event.time_ns)
-    return InboxEntry(command, msgspec.Raw(arguments), rule.key_of(arguments), seed=seed, stamp=stamp).encoded()
+    key, arguments = rule.key_of(arguments), with_doubts(arguments, doubts)
+    return InboxEntry(command, msgspec.Raw(arguments), key, seed=seed, stamp=stamp).encoded()
 
 
 def _encoding_classes_of(code: Subscriber, command: str) -> list[type]:
@@ -182,14 +220,6 @@ def droppable_fields(code: Subscriber, handler: Command[Any, Any]) -> list[ReadF
     return [each for each in optional if each.path in code.accepted_drops[handler.name]]
 
 
-def default_advice(path: str) -> str:
-    """Say how to mend a handler's field with a default that its events lack."""
-    return (
-        f"Correct or remove the field. If its default is right, add accept_dropped=[{path!r}]. "
-        "During a rename, read both names, and list both there."
-    )
-
-
 def is_event(code: Subscriber, call: Call) -> bool:
     """Return True if a call from the inbox has an event, and not the arguments of another app's `enqueue`."""
     if call.stamp:
@@ -204,19 +234,23 @@ def converted_event(
     stamp: bytes | Stamp = call.stamp or unstamped
     call = _opened(code, handler, call)
     source = code.app_named(decoded(call.stamp).source) if call.stamp else code.source_of(handler.name)
+    arguments = call.arguments
+    if _takes_migration(handler):
+        number = source.chain.number if source else decoded(call.stamp).app.number if call.stamp else 0
+        arguments = to_json(_MEMBERS.decode(arguments) | {_MIGRATION: number})
     if (reader := event_reader(handler)) is None or (source is None and not call.stamp):
-        return call.arguments
+        return arguments
     if source is None:
         # Only its types are of use without its source's code.
         stamp = msgspec.structs.replace(decoded(call.stamp), app=AppStamp(code.chain.number), others=[], modules={})
-    if not (data := reader.data_in(call.arguments)).startswith((b"{", b"[")) and not call.stamp:
-        return call.arguments
+    if not (data := reader.data_in(arguments)).startswith((b"{", b"[")) and not call.stamp:
+        return arguments
     json = convert(
         data, stamp, reader.declared, EVENT, reader.loader, writer=source, deploy=deploy if source else None
     ).json
     if json is data:
-        return call.arguments
-    arguments = to_json(_MEMBERS.decode(call.arguments) | {reader.parameter: msgspec.Raw(json)})
+        return arguments
+    arguments = to_json(_MEMBERS.decode(arguments) | {reader.parameter: msgspec.Raw(json)})
     if (codec := handler.codecs[reader.parameter]).has_unions and json.count(TAG_BYTES) > data.count(TAG_BYTES):
         # The handler's own library would ignore the tags, and take the first member that fits.
         return _with_value(handler, reader, arguments, codec.load_tagged(json))
@@ -227,6 +261,26 @@ def _with_value(handler: Command[Any, Any], reader: EventReader, arguments: byte
     """Return a handler's arguments with a validated value for its event."""
     stored = msgspec.Raw(handler.codecs[reader.parameter].exact.dump(value))
     return to_json(_MEMBERS.decode(arguments) | {VALIDATED: {reader.parameter: stored}})
+
+
+@lru_cache(1_024)
+def _takes_migration(handler: Command[Any, Any]) -> bool:
+    parameter = handler.signature.parameters.get(_MIGRATION)
+    return parameter is not None and parameter.kind is parameter.KEYWORD_ONLY
+
+
+def without_doubts(call: Call) -> tuple[Call, Doubts]:
+    """Return the call of an event or a message with only its handler's arguments, and its doubts."""
+    arguments, doubts = split_doubts(call.arguments)
+    return call if doubts is NO_DOUBTS else msgspec.structs.replace(call, arguments=arguments), doubts
+
+
+def refuse_lost_fields(
+    handler: Command[Any, Any], accepted: Collection[str], arguments: bytes, doubts: Doubts, what: str
+) -> None:
+    """Raise Unconvertible if a handler would read the default of a field that its source has renamed or dropped."""
+    if doubts.lost and (reader := event_reader(handler)) is not None:
+        check_lost(doubts.lost, reader.declared, accepted, msgspec.json.decode(reader.data_in(arguments)), what)
 
 
 def _opened(code: Subscriber, handler: Command[Any, Any], call: Call) -> Call:
@@ -257,7 +311,13 @@ def run_handler(
     code: Subscriber, handler: Command[Any, Any], call: Call, arrived_ns: int, transaction: Transaction, *_: object
 ) -> bytes:
     """Run a handler, after the migrations that its event has missed."""
-    unstamped = _UNKNOWN
+    unstamped, (call, doubts) = _UNKNOWN, without_doubts(call)
+    if doubts.awaits and (own := code.handlers.get(doubts.awaits[:2])) is not handler:
+        if own is not None or is_deployed_by(code, doubts.awaits[2]):
+            raise AwaitedHandler(f"The deployed code doesn't give it the events {doubts.awaits[1]!r}.")
+        # The release that announced the kind was withdrawn, and a later one doesn't handle it.
+        transaction.commit()
+        return b"null"
     if not call.stamp and (source := code.source_of(handler.name)) and handler.arguments.declared.classes:
         # The event's own time counts too, since the source's clock may be ahead.
         unstamped = old_stamps.of_event(source, max(arrived_ns, time_of(transaction.seed)), transaction.time_ns)
@@ -265,11 +325,32 @@ def run_handler(
         json = converted_event(code, handler, call, unstamped)
         if call.stamp and (unwritten := code.derived[_unwritten_fields, code, handler, call.stamp]):
             _refuse_defaults(handler, unwritten, json, decoded(call.stamp).source)
+        if doubts is not NO_DOUBTS or code.accepted_conversions.get(handler.name):
+            refuse_lost_fields(handler, code.accepted_drops.get(handler.name, ()), json, doubts, "This event")
+            _refuse_other_meaning(code, handler, call.stamp, doubts)
         if call.stamp:
             json = _with_event_types(handler, json, call.stamp)
     except Unconvertible as error:
         raise handler.unreadable(error) from error
     return handler.run(transaction, json, True)
+
+
+def _refuse_other_meaning(code: Subscriber, handler: Command[Any, Any], stamp: bytes, doubts: Doubts) -> None:
+    """Raise Unconvertible if an event has had another set of its source's conversions than a handler expects."""
+    if not stamp or code.app_named((types := decoded(stamp)).source) is not None:
+        return
+    accepted = code.accepted_conversions.get(handler.name, ())
+    if new := [each for each in doubts.converted if each not in accepted]:
+        raise Unconvertible(
+            f"Migration {new[0]} of {types.source} has a `convert`, which may have changed the meaning of this "
+            f"event's data, such as a unit. Adapt the handler, and add accept_converted={sorted({*accepted, *new})}."
+        )
+    missed = [*doubts.unconverted, *(each for each in accepted if each > types.app.number)]
+    if missed and not _takes_migration(handler):
+        raise Unconvertible(
+            f"This event lacks migration {min(missed)} of {types.source}, whose `convert` the handler expects. "
+            "Add the parameter `*, migration: int`, and convert the data of events with a lower number."
+        )
 
 
 def _unwritten_fields(code: Subscriber, handler: Command[Any, Any], stamp: bytes) -> dict[ReadField, str]:

@@ -4,6 +4,7 @@ A message enters the inbox as an event does. One that can't be a call's argument
 their place, and fails when it runs. So it is a dead letter, and its partition goes on. It holds
 no later message, since no retry can help it.
 A tombstone whose handler may not take it has its place in the further member `$tombstone`, for the error.
+A message in which a field looks renamed has `doubts`.
 
 Checked by: tests/events/kafka/test_handlers.py
 """
@@ -11,7 +12,7 @@ Checked by: tests/events/kafka/test_handlers.py
 import re
 from codecs import BOM_UTF8
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
 from inspect import Parameter
@@ -21,7 +22,13 @@ from typing import Any, Final, NamedTuple, ParamSpec, TypeVar, get_args
 
 import msgspec
 
+from ropewalk.app.callables.calls.doubts import Doubts, split_doubts, with_doubts
+from ropewalk.app.callables.calls.event_fields import read_objects
+from ropewalk.app.callables.calls.event_handlers import event_reader, refuse_lost_fields
 from ropewalk.app.callables.calls.functions import Command, Function
+from ropewalk.app.callables.calls.member_check import MarkLog, MemberCheck
+from ropewalk.app.database.evolution.chain import Unconvertible
+from ropewalk.app.database.evolution.stamps import Declared
 from ropewalk.app.database.key_placement.routing import RoutingRule, hinted_rule
 from ropewalk.app.database.limits import KAFKA_MESSAGE_BYTES_MAX, NESTING_MAX
 from ropewalk.app.database.messages import Call
@@ -68,6 +75,8 @@ _LEAP_SECOND: Final = re.compile(r"(?<=\d\d:\d\d:)60(\.\d+)?")
 _TIME_MAX_NS: Final = 2**63 - 1
 
 _KINDS_COUNTED_MAX: Final = 20
+_KINDS_CHECKED_MAX: Final = 100
+"""The kinds of one handler whose members have their own history. Any others share one."""
 
 
 class TopicSource(NamedTuple):
@@ -126,11 +135,14 @@ def _check_handler(function: Callable[..., Any]) -> None:
 
 
 class MessageRouter:
-    """The conversion of a topic's messages to entries of the inbox."""
+    """The conversion of a topic's messages to entries of the inbox. `accepted_drops` are by handler."""
 
-    def __init__(self, source: TopicSource) -> None:
+    def __init__(self, source: TopicSource, accepted_drops: Mapping[str, Collection[str]], marks: MarkLog) -> None:
         self._topic = source.topic
-        self._readers = {kind.encode(): _MessageReader(handler) for kind, handler in source.handlers.items()}
+        self._readers = {
+            kind.encode(): _MessageReader(handler, accepted_drops[handler.name], source.topic.label, marks)
+            for kind, handler in source.handlers.items()
+        }
         self._other = self._readers.get(ANY_KIND.encode())
         self.unseen_kinds = {kind for kind in self._readers if kind}
         """The kinds that have a handler, and have had no message."""
@@ -185,7 +197,13 @@ class MessageRouter:
 class _MessageReader:
     """The forms in which one handler takes the parts of a message."""
 
-    def __init__(self, handler: Command[Any, Any]) -> None:
+    def __init__(self, handler: Command[Any, Any], accepted: Collection[str], label: str, marks: MarkLog) -> None:
+        self._accepted, self._label, self._marks = accepted, label, marks
+        self._checks: dict[bytes, MemberCheck] = {}
+        self._checked = None
+        """The value's type, if it has fields with defaults."""
+        if (reader := event_reader(handler)) and any(each.optional for each in read_objects(reader.declared)):
+            self._checked = reader.declared
         parameters, codecs = handler.signature.parameters, handler.codecs
         self.command = handler.name
         self._key, *others = [name for name, each in parameters.items() if each.kind is not each.KEYWORD_ONLY]
@@ -201,6 +219,7 @@ class _MessageReader:
     def arguments_for(self, message: KafkaMessage, time_ns: int, topic: str) -> bytes:
         """Return the handler's arguments, which are validated when it runs. Raises ValueError if there are none."""
         values: dict[str, object] = {}
+        data = None
         if message.value is None and not self._takes_tombstones:
             values[_TOMBSTONE] = _place_of(message, topic)
         values[self._key] = self._key_of(message.key)
@@ -208,7 +227,7 @@ class _MessageReader:
             is_json = message.value is not None and not self._has_binary_value
             if is_json and is_structured(message):
                 raise ValueError("Its CloudEvent has another format than JSON. Annotate the value as `bytes`.")
-            values[self._value] = _json_in(message.value or b"") if is_json else message.value
+            values[self._value], data = _json_in(message.value or b"") if is_json else (message.value, None)
         for name in self._attributes:
             values[name] = self._attribute(name, message, time_ns)
         arguments = msgspec.json.encode(values)
@@ -216,7 +235,18 @@ class _MessageReader:
             raise ValueError(
                 f"It has {len(arguments):,} bytes as JSON, over the limit of {KAFKA_MESSAGE_BYTES_MAX:,}."
             )
+        if self._checked is not None and (lost := self._check_for(message, self._checked).renamed(data)):
+            return with_doubts(arguments, Doubts(lost))
         return arguments
+
+    def _check_for(self, message: KafkaMessage, declared: Declared) -> MemberCheck:
+        kind = message.headers.get(headers.TYPE, b"")
+        if kind not in self._checks:
+            kind = kind[:200] if len(self._checks) < _KINDS_CHECKED_MAX else b""
+        if kind not in self._checks:
+            scope = self._label, kind.decode(errors="backslashreplace")
+            self._checks[kind] = MemberCheck(declared, self._accepted, scope, self._marks)
+        return self._checks[kind]
 
     def _key_of(self, key: bytes | None) -> object:
         if key is None or self._has_binary_key:
@@ -250,11 +280,11 @@ def _place_of(message: KafkaMessage, topic: str) -> str:
     return f"The message at offset {message.offset} of {topic}/{message.partition}"
 
 
-def _json_in(value: bytes) -> msgspec.Raw:
-    """Return a value as a member of the arguments. Raises ValueError unless it is one JSON value."""
+def _json_in(value: bytes) -> tuple[msgspec.Raw, Any]:
+    """Return a value as a member of the arguments, and decoded. Raises ValueError unless it is one JSON value."""
     json = value.removeprefix(BOM_UTF8)
     try:
-        msgspec.json.decode(json)
+        data = msgspec.json.decode(json)
     except (ValueError, RecursionError) as error:
         hint = " It may have the prefix of a schema registry." if value.startswith(b"\0") else ""
         raise ValueError(
@@ -263,7 +293,7 @@ def _json_in(value: bytes) -> msgspec.Raw:
     # The inbox parses it again at every replay, where the stack may be deeper.
     if json.count(b"[") + json.count(b"{") > NESTING_MAX and _depth_of(json) > NESTING_MAX:
         raise ValueError(f"Its value is nested deeper than the limit of {NESTING_MAX} levels.")
-    return msgspec.Raw(json)
+    return msgspec.Raw(json), data
 
 
 def _depth_of(json: bytes) -> int:
@@ -290,10 +320,15 @@ def is_unreadable(call: Call) -> bool:
 
 
 def run_topic_handler(
-    source: TopicSource, handler: Command[Any, Any], call: Call, transaction: Transaction, *_: object
+    source: TopicSource,
+    handler: Command[Any, Any],
+    accepted_drops: Collection[str],
+    call: Call,
+    transaction: Transaction,
+    *_: object,
 ) -> bytes:
     """Run a message's handler, unless the message repeats one that has taken effect. No migration converts it."""
-    arguments = call.arguments
+    arguments, doubts = split_doubts(call.arguments)
     if is_unreadable(call):
         arguments = _tombstone_arguments(handler, msgspec.json.decode(arguments))
     identity, kept_s = without_time(transaction.seed), source.topic.deduplicate_s
@@ -306,6 +341,11 @@ def run_topic_handler(
             return b"null"
         if earlier is not None:
             raise Refuse("reused_id", _REUSED_ID, 409)
+    if doubts.lost:
+        try:
+            refuse_lost_fields(handler, accepted_drops, arguments, doubts, "This message")
+        except Unconvertible as error:
+            raise handler.unreadable(error) from error
     return handler.run(transaction, arguments, True)
 
 

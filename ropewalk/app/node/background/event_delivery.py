@@ -7,19 +7,21 @@ Checked by: tests/app/test_connected.py
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, cast
 
-from ropewalk.app.callables.calls.event_handlers import message_for
+from ropewalk.app.callables.calls.event_handlers import AnnouncedHandler, message_for
 from ropewalk.app.callables.calls.rerouting import active_partitions
 from ropewalk.app.callables.registry import Registry
 from ropewalk.app.database.store.schema import QUEUE, QUEUE_END
 from ropewalk.app.database.transactions import queue
 from ropewalk.app.database.transactions.inbox import ENTRIES, INBOX, ORDERED
 from ropewalk.app.node.background.event_progress import EventProgress, tracking_progress
+from ropewalk.app.node.background.field_check import doubts_of
+from ropewalk.app.node.background.handler_announcements import announced_handlers
 from ropewalk.app.node.background.signal_backpressure import SignalBackpressure
 from ropewalk.app.node.background.source_check import SourceCheck
 from ropewalk.app.state_machine.followed_tables.messages import LINK_STEP, is_linked_command
@@ -51,6 +53,7 @@ class _AppSubscription(Subscription):
     source_check: SourceCheck
     progress: EventProgress
     backpressure: SignalBackpressure
+    _announced: Mapping[str, AnnouncedHandler] = field(default_factory=dict)
     _done_ns: int = 0
     """The events that arrived before this time have run."""
 
@@ -60,7 +63,16 @@ class _AppSubscription(Subscription):
 
     def route(self, event: ReceivedEvent, view: EventView) -> tuple[int, bytes] | None:
         self.backpressure.note_event()
-        message = message_for(self.code, self.name, event, view.trace or {}, view.stamp or b"", view.seed or b"")
+        message = message_for(
+            self.code,
+            self.name,
+            event,
+            view.trace or {},
+            view.stamp or b"",
+            view.seed or b"",
+            doubts_of(view),
+            self._announced.get(event.kind),
+        )
         return (0, message) if message else None
 
     @property
@@ -72,6 +84,8 @@ class _AppSubscription(Subscription):
         self.after = self.source_check.after
 
     async def checked(self, partition: int, events: Sequence[EventView]) -> Sequence[EventView]:
+        if any((self.name, kind) not in self.code.handlers for kind in {each.kind for each in events}):
+            self._announced = await announced_handlers(self.code, self.own.partitions[0], self.name)
         return await self.source_check.checked(partition, events)
 
     async def while_connected(self, client: ServiceClient) -> None:

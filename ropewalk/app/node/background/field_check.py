@@ -1,29 +1,43 @@
 """The check that a handler doesn't read a default in place of a field that its source has renamed or dropped.
 
-A field with a default may be absent for ever. So the subscriber marks the fields that its source has had: in the
-class with which an event was written, or in a declared schema. A field is *lost* if it was there, and is no longer.
-A strict handler relies on all its fields, and `run_handler` compares them with each event's classes. A dict has no
-class, so its stamp gets the verdict of the declared schema here.
+A field with a default may be absent for ever. So the subscriber marks the fields that its source has had. A field
+is *lost* in an event that lacks it, if
+
+- its class or declared dict had the field in an earlier event, and the source has not been rolled back;
+- the source's declared schema had the field, and no longer has;
+- that schema has the field, and the event instead has a member of that type which the schema lacks; or
+- no type tells, and `calls.member_check` finds it renamed.
+
+Such an event gets `calls.doubts`, and so does one that `conversion_check` doubts. A strict handler relies on all its
+fields, and `run_handler` compares them with each event's classes.
 
 Promise:    without `strict`, a field that the source has never had is reported only if `accept_dropped` lists it.
-            Events with known types cost one lookup each.
-Not given:  a check of an undeclared dict.
-Checked by: tests/app/test_event_contracts.py
+            Events with known types and members cost a few lookups each.
+Checked by: tests/app/test_event_contracts.py, test_renamed_members.py
 """
 
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Final
+from typing import Any, Final, NamedTuple
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
-from ropewalk.app.callables.calls.event_fields import HandlerField, written_classes
-from ropewalk.app.callables.calls.event_handlers import default_advice, droppable_fields, event_reader, fields_read_by
+from ropewalk.app.callables.calls.doubts import NO_DOUBTS, Doubts, default_advice
+from ropewalk.app.callables.calls.event_fields import (
+    HandlerField,
+    PlacedClass,
+    ReadObject,
+    objects_at,
+    read_objects,
+    written_classes,
+)
+from ropewalk.app.callables.calls.event_handlers import droppable_fields, event_reader, fields_read_by
+from ropewalk.app.callables.calls.member_check import MarkLog, MemberCheck
 from ropewalk.app.callables.registry import Registry
 from ropewalk.app.database.evolution.chain import Unconvertible
-from ropewalk.app.database.evolution.stamps import Stamp, decoded, encoded
-from ropewalk.coordination.jobs.messages import RELEASE_BYTES
+from ropewalk.app.database.evolution.stamps import Stamp, decoded
+from ropewalk.app.node.background.conversion_check import conversions_of, note_first_migration
 from ropewalk.core.attention import Finding
-from ropewalk.core.event_fields import JsonSchema, ReadField, Reads, SchemaFields
+from ropewalk.core.event_fields import JsonSchema, ReadField, Reads, SchemaFields, path_below
 from ropewalk.events.positions import MarkKey, Marks
 from ropewalk.http.builtin_routes.event_routes import EventView
 
@@ -38,9 +52,32 @@ don't get a new release at the same moment.
 """
 _NOT_YET: Final = 1
 
-_MARKS_MAX: Final = 10_000
-"""The source chooses the names of its classes, and marks are never removed."""
 _STAMPS_MAX: Final = 4_096
+_NO_OBJECT: Final = ReadObject("", frozenset(), [])
+
+
+class DoubtedEvent(EventView, frozen=True):
+    """An event that its handler may misread."""
+
+    doubts: Doubts = NO_DOUBTS
+
+
+def doubts_of(event: EventView) -> Doubts:
+    """Return the doubts that `FieldCheck.checked` has added to an event."""
+    return event.doubts if type(event) is DoubtedEvent else NO_DOUBTS
+
+
+class _Verdict(NamedTuple):
+    """The verdict on all events with one stamp. Their types show that the `lost` fields are.
+
+    Only their data tells if the declared fields in `former` have a former name, and the `untyped` ones a new one.
+    """
+
+    lost: list[ReadField]
+    former: list[tuple[ReadField, ReadObject]]
+    untyped: set[str]
+    converted: list[int]
+    unconverted: list[int]
 
 
 class FieldCheck:
@@ -61,57 +98,116 @@ class FieldCheck:
         """By kind and class: whether its latest version has any field that `accept_dropped` lists."""
         self._schemas: dict[str, SchemaFields] = {}
         """The source's latest declarations of the handled kinds."""
-        self.stamps: dict[tuple[int, str, bytes], bytes] = {}
-        """By partition, kind and stamp: b"" if such events need no change, or else the stamp that they get."""
+        self._verdicts: dict[tuple[int, str, object], _Verdict] = {}
+        """By partition, kind and stamp."""
         self._lost_ns: dict[tuple[str, str, str], int] = {}
         """By kind, path and class: the time of an event that lacked a lost field, until a later one has it."""
+        self._fields_beside: dict[tuple[str, str, str], set[str]] = {}
+        """By the same: the fields of the latest class that had the field."""
+        self.begin(source, {})
 
-    def note_schemas(self, schemas: Mapping[str, JsonSchema], stored: str) -> Marks:
-        """Take the source's declarations, and return the marks to store."""
-        self._schemas = {kind: SchemaFields(each) for kind, each in schemas.items() if kind in self._fields}
-        self.stamps.clear()
-        return {
-            (_DECLARED, stored, kind, field.path): 1
-            for kind, schema in self._schemas.items()
-            for field in self.optional.get(kind, ())
-            if schema.has(field)
+    def begin(self, stored: str, marks: Marks) -> None:
+        """Check the events of the position with a stored name. The caller adds `marks.new` to these marks."""
+        self._stored, self.marks, self.has_news = stored, MarkLog(marks), False
+        self._verdicts.clear()
+        self._members = {
+            kind: MemberCheck(reader.declared, self._code.accepted_drops[handler.name], (stored, kind), self.marks)
+            for kind, handler in self._handlers.items()
+            if self.optional.get(kind) and (reader := event_reader(handler))
         }
 
-    def judge(self, event: EventView, partition: int, stored: str, marks: Marks) -> tuple[bytes, Marks]:
-        """Return the entry of `stamps` for an event whose types are new, and the marks to store before it."""
-        stamp = event.stamp or b""
+    def note_schemas(self, schemas: Mapping[str, JsonSchema]) -> None:
+        """Take the source's declarations."""
+        self._schemas = {kind: SchemaFields(each) for kind, each in schemas.items() if kind in self._fields}
+        self._verdicts.clear()
+        for kind, schema in self._schemas.items():
+            for field in filter(schema.has, self.optional.get(kind, ())):
+                self.marks.set((_DECLARED, self._stored, kind, field.path))
+
+    def checked(self, partition: int, event: EventView) -> EventView:
+        """Take the next event, and return it with its doubts. Afterwards, the notices may differ if it `has_news`."""
+        if (kind := event.kind) not in self._handlers:
+            return event
+        if (verdict := self._verdicts.get(key := (partition, kind, event.stamp))) is None:
+            verdict, self.has_news = self._judge(event, partition), True
+            self._verdicts[key] = verdict
+        lost: dict[str, str] = {}
+        if kind in self._members and (renamed := self._members[kind].renamed(event.data)):
+            lost = {path: member for path, member in renamed.items() if path in verdict.untyped}
+        for field, read in verdict.former:
+            if member := _former_name(field, read, event.data, self._schemas[kind]):
+                lost[field.path] = member
+        for field in verdict.lost:
+            lost[field.path] = ""
+        if not (lost or verdict.converted or verdict.unconverted):
+            return event
+        return DoubtedEvent(**asdict(event), doubts=Doubts(lost, verdict.converted, verdict.unconverted))
+
+    def _judge(self, event: EventView, partition: int) -> _Verdict:
+        """Return the verdict on an event whose types are new."""
+        kind, handler, types, verdict = (
+            event.kind,
+            self._handlers[event.kind],
+            Stamp(),
+            _Verdict([], [], set(), [], []),
+        )
+        marks_before, lost_before = {**self.marks.new}, {*self._lost_ns}
         try:
-            types = decoded(stamp)
+            types = decoded(event.stamp) if event.stamp else types
         except Unconvertible:
             # Its handler's call reports that.
-            return b"", {}
-        new_marks: dict[MarkKey, int] = {}
-        lost_before = {*self._lost_ns}
-        for field in self.optional[event.kind]:
-            for cls in written_classes(types, field.parent):
-                place = event.kind, field.path, cls.name
-                key = _WRITTEN, stored, *place, str(partition)
-                if cls.has(field):
-                    if marks.get(key, 0) <= _NOT_YET:
-                        new_marks[key] = event.time_ns
-                    if self._lost_ns.get(place, 0) < event.time_ns:
-                        self._lost_ns.pop(place, None)
-                elif _was_written(key, marks, before_ns=event.time_ns):
-                    self._lost_ns[place] = event.time_ns
-                elif key not in marks:
-                    new_marks[key] = _NOT_YET
-        if len(marks) >= _MARKS_MAX:
-            new_marks = {key: number for key, number in new_marks.items() if key in marks}
-        has_changed = self._note_droppable(event.kind, types) or lost_before != self._lost_ns.keys()
-        if new_marks or has_changed or len(self.stamps) >= _STAMPS_MAX:
-            # After a rollback of the source, earlier types return, and have another verdict.
-            self.stamps.clear()
-        schema = self._schemas.get(event.kind)
-        in_dicts = [each for each in self.optional[event.kind] if not written_classes(types, each.parent)]
-        lost = [each.path for each in in_dicts if schema and schema.lacks(each)]
-        if lost and self._is_strict:
-            return stamp[:RELEASE_BYTES] + encoded(replace(types, lost=lost)), new_marks
-        return b"", new_marks
+            return verdict
+        if event.stamp:
+            note_first_migration([*self._handlers], types, self._stored, self.marks)
+            converted, unconverted = conversions_of(handler, kind, types, self._stored, self.marks)
+            verdict = verdict._replace(converted=converted, unconverted=unconverted)
+        schema, reader = self._schemas.get(kind), event_reader(handler)
+        objects = {each.path: each for each in read_objects(reader.declared)} if reader else {}
+        for field in self.optional.get(kind, ()):
+            classes, read = written_classes(types, field.parent), objects.get(field.parent, _NO_OBJECT)
+            losses = [self._has_lost(each, field, read, event, partition, types) for each in classes]
+            was_declared = self.marks.get((_DECLARED, self._stored, kind, field.path)) and not types.is_rolled_back
+            if classes and all(each.has(field) for each in classes):
+                continue
+            if any(losses) or (
+                schema and schema.lacks(field) and (was_declared or (self._is_strict and not classes))
+            ):
+                verdict.lost.append(field)
+            elif not (schema and schema.has(field)):
+                verdict.untyped.add(field.path)
+            elif field in read.optional:
+                verdict.former.append((field, read))
+        has_changed = kind in self.optional and self._note_droppable(kind, types)
+        has_changed |= marks_before != self.marks.new or lost_before != self._lost_ns.keys()
+        if has_changed or len(self._verdicts) >= _STAMPS_MAX:
+            # Earlier types may return, and then have another verdict.
+            self._verdicts.clear()
+        return verdict
+
+    def _has_lost(
+        self, cls: PlacedClass, field: ReadField, read: ReadObject, event: EventView, partition: int, types: Stamp
+    ) -> bool:
+        """Mark whether an event's class has a field. Return True if it has renamed or dropped it."""
+        place = event.kind, field.path, cls.name
+        key = _WRITTEN, self._stored, *place, str(partition)
+        if cls.has(field):
+            if self.marks.get(key) <= _NOT_YET:
+                self.marks.set(key, event.time_ns)
+            if self._lost_ns.get(place, 0) < event.time_ns:
+                self._lost_ns.pop(place, None)
+            if len(self._fields_beside) < _STAMPS_MAX:
+                self._fields_beside[place] = {*cls.shape.fields}
+            return False
+        if not _was_written(key, self.marks, before_ns=event.time_ns):
+            self.marks.set(key, _NOT_YET)
+            return False
+        # A rollback returns to a release from before the field, unless it also brings back the field's former name.
+        if types.is_rolled_back and cls.shape.fields.keys() <= read.names | self._fields_beside.get(
+            place, {*cls.shape.fields}
+        ):
+            return False
+        self._lost_ns[place] = event.time_ns
+        return True
 
     def _note_droppable(self, kind: str, types: Stamp) -> bool:
         """Note which of an event's classes have a field that `accept_dropped` lists. Return True if that is news."""
@@ -189,8 +285,7 @@ class FieldCheck:
             problem = f"{app} reads `{path}` in the events {kind!r}, but {source} declares no such field."
             if was_there:
                 problem = f"{source} has renamed or dropped `{path}` in its events {kind!r}."
-            outcome = "gets dead letters" if self._is_strict else "reads its default instead"
-            reason, action = f"{handler} of {app} {outcome}.", default_advice(path)
+            reason, action = f"{handler} of {app} gets dead letters.", default_advice(path)
         return self._finding(problem, reason, action)
 
     def _droppable_notice(self, kind: str) -> Finding:
@@ -206,7 +301,18 @@ class FieldCheck:
         return Finding("subscriber_fields", subject, problem, reason, action, is_notice=True)
 
 
-def _was_written(key: MarkKey, marks: Marks, *, before_ns: int) -> bool:
+def _was_written(key: MarkKey, marks: MarkLog, *, before_ns: int) -> bool:
     """Return True if an earlier event had a field: in this partition, or in any if this has had none of its class."""
-    times_ns = [marks[key]] if key in marks else [number for other, number in marks.items() if other[:-1] == key[:-1]]
-    return any(_NOT_YET < each < before_ns for each in times_ns)
+    partitions = [key[-1]] if marks.get(key) else marks.names_after(key[:-1])
+    return any(_NOT_YET < marks.get((*key[:-1], each)) < before_ns for each in partitions)
+
+
+def _former_name(field: ReadField, read: ReadObject, data: Any, schema: SchemaFields) -> str:
+    """Return a member that an event has instead of a declared field, that could be its value, and is not declared."""
+    for each in objects_at(data, field.parent):
+        for name, value in each.items() if field.names.isdisjoint(each) else ():
+            if type(name) is not str or name in read.names or value is None:
+                continue
+            if schema.lacks(ReadField(path_below(field.parent, name))) and schema.allows(field, value):
+                return str(name)
+    return ""

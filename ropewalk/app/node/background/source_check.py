@@ -13,7 +13,6 @@ from contextlib import suppress
 from typing import Final, NoReturn
 
 from msgspec import UNSET
-from msgspec.structs import replace
 
 from ropewalk.app.callables.calls.event_handlers import EventSource, handlers_by_event
 from ropewalk.app.callables.registry import Registry
@@ -69,33 +68,30 @@ class SourceCheck:
         if not self._feeds.partitions or feeds.name != self._feeds.name:
             await self._find_position(client, feeds)
         await self._check_kinds(feeds)
-        marks = self._fields.note_schemas(feeds.schemas or {}, self.stored_name)
-        await store_marks(self._inbox, self._positions, marks)
+        self._fields.note_schemas(feeds.schemas or {})
+        await self._store_field_marks()
         self._feeds = feeds
         self._refresh()
 
     async def checked(self, partition: int, events: Sequence[EventView]) -> Sequence[EventView]:
-        """Check a page before its delivery. Return it with the stamps that make events dead letters."""
+        """Check a page before its delivery. Return it with the doubts that may make events dead letters."""
         if self._is_unused:
             handled = self._code.derived[handlers_by_event, self._code]
             if any((self._source.name, each.kind) in handled for each in events):
                 await store_marks(self._inbox, self._positions, self._positions.marks_to_handle(self.stored_name))
                 self._is_unused = False
-        optional, stamps = self._fields.optional, self._fields.stamps
-        if not optional:
-            return events
-        page = list(events)
-        for index, event in enumerate(events):
-            if event.stamp and event.kind in optional:
-                stamp = stamps.get(key := (partition, event.kind, event.stamp))
-                if stamp is None:
-                    stamp, marks = self._fields.judge(event, partition, self.stored_name, self._positions.marks)
-                    await store_marks(self._inbox, self._positions, marks)
-                    stamps[key] = stamp
-                    self._refresh()
-                if stamp:
-                    page[index] = replace(event, stamp=stamp)
+        page = [self._fields.checked(partition, each) for each in events]
+        if self._fields.marks.new or self._fields.has_news:
+            await self._store_field_marks()
+            self._refresh()
         return page
+
+    async def _store_field_marks(self) -> None:
+        new = self._fields.marks.new
+        await store_marks(self._inbox, self._positions, stored := {**new})
+        for key in [key for key, number in stored.items() if new.get(key) == number]:
+            del new[key]
+        self._fields.has_news = False
 
     async def keep_registered(self, committer: CursorCommitter) -> NoReturn:
         """Tell the source what the handlers read, whenever that changes, until cancelled."""
@@ -128,7 +124,7 @@ class SourceCheck:
             await check_replay(client, feeds, positions.abandoned({*in_use.values()}), self._code.name, source.name)
         self.after = await begin_position(self._inbox, positions, source.name, stored, feed, source.after)
         self._positions, self.stored_name, self._is_unused = positions, stored, positions.is_unused(stored)
-        self._fields.stamps.clear()
+        self._fields.begin(stored, positions.marks)
 
     async def _check_kinds(self, feeds: Feeds) -> None:
         """Raise Rejected for a kind that the source has never declared. A former one may still be in the backlog."""

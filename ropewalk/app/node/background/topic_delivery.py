@@ -6,6 +6,7 @@ Checked by: tests/events/kafka/test_source.py
 from collections.abc import Iterator
 from functools import partial
 
+from ropewalk.app.callables.calls.member_check import MarkLog
 from ropewalk.app.callables.calls.topic_handlers import MessageRouter, TopicSource
 from ropewalk.app.callables.registry import Registry
 from ropewalk.app.node.background.event_delivery import wait_for_inbox
@@ -14,6 +15,7 @@ from ropewalk.app.node.background.signal_backpressure import SignalBackpressure
 from ropewalk.core.attention import Finding
 from ropewalk.events.kafka.source import TopicSubscription
 from ropewalk.events.kafka.topic import KafkaMessage
+from ropewalk.events.positions import Positions, read_positions, store_marks
 from ropewalk.runtime.node import Node
 
 
@@ -23,14 +25,23 @@ async def deliver_messages(code: Registry, source: TopicSource, node: Node) -> N
 
     async def processed() -> None:
         nonlocal done_ns
+        if not done_ns:
+            positions.marks |= (await read_positions(inbox)).marks
         done_ns = await wait_for_inbox(node, handlers, done_ns)
         await backpressure.wait()
+
+    async def routed() -> None:
+        if marks.new:
+            await store_marks(inbox, positions, marks.new)
+            marks.new.clear()
 
     def route(message: KafkaMessage) -> bytes:
         backpressure.note_event()
         return router.entry_for(message)
 
-    router, backpressure = MessageRouter(source), SignalBackpressure(code, node)
+    inbox, positions = node.partitions[0], Positions({})
+    marks = MarkLog(positions.marks)
+    router, backpressure = MessageRouter(source, code.accepted_drops, marks), SignalBackpressure(code, node)
     with (
         tracking_progress(node, source.topic.label) as progress,
         node.cluster.attention.watching(partial(_kind_notices, node.name, source.topic.label, router)),
@@ -40,6 +51,7 @@ async def deliver_messages(code: Registry, source: TopicSource, node: Node) -> N
             source.topic,
             route,
             processed,
+            routed=routed,
             after=source.after,
             accept_missed=source.accept_missed,
             while_connected=progress.run,

@@ -11,7 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from ropewalk.app.callables.calls.contracts import listed_in
-from ropewalk.app.callables.calls.event_handlers import converted_event, event_reader
+from ropewalk.app.callables.calls.event_handlers import converted_event, event_reader, without_doubts
 from ropewalk.app.callables.calls.functions import Command, Function
 from ropewalk.app.callables.calls.member_order import restored_order
 from ropewalk.app.callables.registry import Registry
@@ -109,10 +109,15 @@ def event_problem(
     handler: Command[Any, Any], call: Call, code: Registry, stored: Schema, source: Deploy | None = None
 ) -> str:
     """Do as `call_problem` does for an event. `source` is the deploy of its source, if that is checked too."""
+    call, doubts = without_doubts(call)
+    if doubts.awaits and code.handlers.get(doubts.awaits[:2]) is not handler:
+        return ""
     try:
         arguments = converted_event(code, handler, call, Stamp(), source)
         handler.arguments_in(arguments)
-        if (reader := event_reader(handler)) is not None and arguments is call.arguments:
+        if (reader := event_reader(handler)) is not None and reader.data_in(arguments) == reader.data_in(
+            call.arguments
+        ):
             # Its source may have other types than its handler, or none.
             json, own = reader.data_in(arguments), Stamp(app=AppStamp(code.chain.number))
             if not (

@@ -19,7 +19,7 @@ from typing import Final, Protocol, Self, TypeVar
 import msgspec
 
 from ropewalk.app.callables.calls.contracts import OutdatedCaller, is_migrated_step
-from ropewalk.app.callables.calls.event_handlers import is_event, run_handler
+from ropewalk.app.callables.calls.event_handlers import AwaitedHandler, is_event, run_handler
 from ropewalk.app.callables.calls.load import LoadMeter
 from ropewalk.app.callables.calls.sealed_replies import opened, sealed
 from ropewalk.app.callables.calls.topic_handlers import run_topic_handler
@@ -361,9 +361,8 @@ class AppEvaluation:
             scheduler.wait_for_locks(task, waiting.waiter)
         except Deferred as reason:
             # Later events must not pass one whose handler exists.
-            if isinstance(reason, Parked) and not (
-                task.key.endswith(ORDERED) and task.call.name in self.code.commands
-            ):
+            is_handled = task.call.name in self.code.commands and not isinstance(reason, AwaitedHandler)
+            if isinstance(reason, Parked) and not (task.key.endswith(ORDERED) and is_handled):
                 scheduler.park(task, str(reason))
             else:
                 scheduler.defer(task, str(reason), self.time_ns)
@@ -581,7 +580,8 @@ class AppEvaluation:
         if (is_enqueued or call.stamp) and call.stamp not in self._own_stamps.get(call.name, (call.stamp,)):
             function = self.code.commands[call.name]
             if not call.stamp and call.name in self.code.topic_handlers:
-                run = partial(run_topic_handler, self.code.topic_handlers[call.name], function, call)
+                source, accepted = self.code.topic_handlers[call.name], self.code.accepted_drops[call.name]
+                run = partial(run_topic_handler, source, function, accepted, call)
             elif is_enqueued and self._arrived_ns and is_event(self.code, call):
                 run = partial(run_handler, self.code, function, call, self._arrived_ns)
             else:
