@@ -4,7 +4,6 @@ Many producers omit empty members, so an absent one alone proves nothing. A hand
 renamed in an object that lacks it if all earlier objects had it, and this one has a member that is new and that the
 handler doesn't know. From then on, each object with that member in place of the field counts so.
 
-Pure:       no I/O, clock or randomness.
 Promise:    the keys of its marks are stored. An object with the members of the previous one costs one comparison.
 Not given:  a verdict on a field that is sometimes omitted, whose new name was first sent beside it, or that only some
             members of a union have.

@@ -10,7 +10,6 @@ is the new dead letter, and the others leave the queue again. A Kafka message's 
 
 The entries have the form of `retry_permits`, so a split of any release moves a hold with its dead letter.
 
-Pure:       no I/O, clock or randomness.
 Promise:    an event is in exactly one of the queue, its hold and the dead letters; a subject's events take effect in
             order; a run uses a bounded number of entries, and none in a partition without holds.
 Not given:  a hold for events without a subject, or for subjects that two handlers route to different partitions.
