@@ -6,6 +6,7 @@ Checked by: tests/app/test_stored_values.py
 import logging
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import lru_cache
 
 import msgspec
 from msgspec.structs import replace
@@ -53,6 +54,7 @@ def opened_copy(json: bytes, known: Sequence[Encoded]) -> bytes:
         return json
 
 
+@lru_cache(256)
 def _sealing_tags(stamp: bytes) -> list[str]:
     with suppress(Unconvertible):
         return decoded(stamp).sealed_by if stamp else []

@@ -22,10 +22,17 @@ from typing import Any, Final, Union, cast, get_args, get_origin, get_type_hints
 
 import msgspec
 
-from ropewalk.app.database.rows.classes import RowClass, adapter_of, is_pydantic, needs_pydantic, own_constructors
+from ropewalk.app.database.rows.classes import (
+    RowClass,
+    adapter_of,
+    declared_fields,
+    is_pydantic,
+    needs_pydantic,
+    own_constructors,
+)
 from ropewalk.app.database.rows.codec import RowCodec
 from ropewalk.app.database.rows.encodings import encodings_of
-from ropewalk.app.database.rows.forms import NATIVE, Form, MappingForm, contents, plain_scalar
+from ropewalk.app.database.rows.forms import NATIVE, SCALARS, Form, MappingForm, contents, plain_scalar
 from ropewalk.app.database.rows.mixed_rules import MixedRules
 from ropewalk.app.database.rows.origins import all_rows
 from ropewalk.app.database.rows.records import AnyForm, RecordForm, UnionForm
@@ -436,8 +443,10 @@ def _load_with_defaults(load: Callable[[bytes], Any], json: bytes) -> Any:
     """Decode a value, and assign its dataclasses' defaults, which msgspec leaves to the class and omits later."""
     values = [load(json)]
     for value in values:
-        if dataclasses.is_dataclass(value) and hasattr(value, "__dict__"):
-            for name in field_names(type(value)) or ():
+        if type(value) in SCALARS:
+            continue
+        if hasattr(value, "__dataclass_fields__") and hasattr(value, "__dict__"):
+            for name in declared_fields(type(value)) or ():
                 if name not in vars(value) and hasattr(value, name):
                     vars(value)[name] = getattr(value, name)
         values += contents(value) or ()

@@ -235,7 +235,8 @@ def all_rows(value: Any) -> Iterator[Any]:
     """Yield all objects with fields in a value, from the outermost inwards."""
     for row in nested_rows(value):
         yield row
-        yield from all_rows(contents(row))
+        if not SCALARS.issuperset(map(type, inner := contents(row) or ())):
+            yield from all_rows(inner)
 
 
 def copied(values: Values) -> Values:
