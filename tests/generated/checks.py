@@ -75,7 +75,7 @@ def no_revival(history: GeneratedHistory) -> Iterator[str]:
 
 
 def event_order(history: GeneratedHistory) -> Iterator[str]:
-    """Each event is handled once, and a subject's in commit order if their commands touched a common row."""
+    """Each event is handled once or held, and a subject's in commit order if their commands touched a common row."""
     commands = history.serial.commands
     events = [
         (each, event.subject, msgspec.msgpack.decode(event.data)[0])
@@ -83,6 +83,9 @@ def event_order(history: GeneratedHistory) -> Iterator[str]:
         for event in each.effects.events
     ]
     calls = [each.run.call for each in commands if each.run.call.name == "handle"]
+    refused = [each.run.call for each in commands if each.run.call in calls and not each.reply.startswith(RESULT)]
+    stopped = {msgspec.json.decode(each.arguments)["subject"] for each in refused}
+    calls += [each for each in history.waiting_events() if msgspec.json.decode(each.arguments)["subject"] in stopped]
     handled = [msgspec.json.decode(each.arguments)["data"][0] for each in calls]
     if Counter(handled) != Counter(id_ for _, _, id_ in events):
         yield f"{len(events)} events were published, and {len(set(handled))} handled in {len(handled)} runs"

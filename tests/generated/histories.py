@@ -15,7 +15,10 @@ import pytest
 
 from ropewalk.app.database.messages import Call
 from ropewalk.app.database.store.keys import encode_key
+from ropewalk.app.database.store.overlay import scan
+from ropewalk.app.database.store.schema import QUEUE, QUEUE_END
 from ropewalk.app.database.transactions.expiry import EXPIRE
+from ropewalk.app.database.transactions.queue import Enqueued
 from ropewalk.app.node.background.event_delivery import deliver_events
 from ropewalk.app.state_machine.execution.scheduler import QueueScheduler
 from ropewalk.app.state_machine.splits.requests import CANCEL_CALL, begin_call
@@ -276,4 +279,11 @@ class GeneratedHistory(RetryingCallers):
         await super().settle()
 
     def _has_unhandled_events(self) -> bool:
-        return sum(len(each.effects.events) - (each.run.call.name == "handle") for each in self.serial.commands) > 0
+        count = sum(len(each.effects.events) - (each.run.call.name == "handle") for each in self.serial.commands)
+        return count > len(self.waiting_events())
+
+    def waiting_events(self) -> list[Call]:
+        """Return the handler's calls that have arrived and not run. In the end, each must be behind a dead letter."""
+        rows = scan(self.serial.states[-1], QUEUE, QUEUE_END)
+        calls = [msgspec.msgpack.decode(row, type=Enqueued).call for _, row in rows]
+        return [each for each in calls if each.name == "handle"]

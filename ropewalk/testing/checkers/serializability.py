@@ -44,6 +44,7 @@ from ropewalk.app.errors import Refuse, line_of, line_that_raised
 from ropewalk.app.state_machine.deploys import migrations
 from ropewalk.app.state_machine.execution.evaluation import run_in, tables_under
 from ropewalk.app.state_machine.execution.repairs import BuiltInCommand, built_in
+from ropewalk.app.state_machine.execution.subject_holds import is_held
 from ropewalk.core.lsm.ordered_store import OrderedStore
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import NotAccepted, Rejected
@@ -173,9 +174,18 @@ class SerialRun:
         shown = f"{_shown(function, run.call)} gave {_text(run.reply)}"
         raise Broken(f"a query sees one moment of a serializable run, during its call [{shown}]")
 
+    def first_due_ns(self, stores: Sequence[Readable]) -> int | None:
+        """Return when the first enqueued command is due, except the events that these partitions hold back."""
+        for key, _ in scan(self.states[-1], QUEUE, QUEUE + END):
+            if not any(is_held(store, key) for store in stores):
+                return queue.due_ns_of(key)
+        return None
+
     def check_stores(self, stores: Sequence[Readable]) -> None:
         """Raise Broken unless the partitions together have this run's rows, indexes, counts, histories and queue."""
-        stored, expected = Counter[tuple[str, bytes, bytes]](), Counter(_queue_in(self.states[-1]))
+        stored = Counter[tuple[str, bytes, bytes]]()
+        queued = _queue_in(self.states[-1])
+        expected = Counter(each for each in queued if not any(is_held(store, each[1]) for store in stores))
         for store in stores:
             stored.update(_queue_in(store))
             for table in tables_under(decode_schema(store.get(SCHEMA)), self.code).values():

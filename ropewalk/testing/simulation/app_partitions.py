@@ -24,8 +24,7 @@ from ropewalk.app.callables.sealed_events import opened_event
 from ropewalk.app.database import messages
 from ropewalk.app.database.limits import CRASHES_MAX
 from ropewalk.app.database.messages import Call, Results
-from ropewalk.app.database.store.schema import QUEUE, QUEUE_END, WAITING
-from ropewalk.app.database.transactions import queue
+from ropewalk.app.database.store.schema import WAITING
 from ropewalk.app.database.transactions.queue import Revocation, derived_key
 from ropewalk.app.node.spanning_queries.queries import QueryCoordinator
 from ropewalk.app.state_machine.machine import AppMachine
@@ -314,8 +313,9 @@ class AppSimulation(Harness):
     def next_due_in_s(self) -> float | None:
         """The time until the serial run's first enqueued command is due, or None if there is none."""
         self.check_records()
-        first = self.serial.states[-1].page(QUEUE, QUEUE_END, limit=1)
-        return (queue.due_ns_of(first[0][0]) - virtual_loop().now_ns()) / 1e9 if first else None
+        leaders = [leader for each in self.partitions for leader in each.leaders]
+        due_ns = self.serial.first_due_ns([cast(AppMachine, each.partition.machine).store for each in leaders])
+        return None if due_ns is None else (due_ns - virtual_loop().now_ns()) / 1e9
 
     async def settle(self) -> None:
         """Wait for a moment without locks, messages and due commands."""

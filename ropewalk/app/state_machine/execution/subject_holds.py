@@ -211,6 +211,11 @@ class _Entries:
         return key
 
 
+def is_held(store: Readable, row_key: bytes) -> bool:
+    """Return True if the event with this key in the queue waits in a hold."""
+    return store.get(_EVENTS + row_key + SUFFIX) is not None
+
+
 def held_behind(store: Readable, row_key: bytes) -> int:
     """Return the number of events that wait behind the dead letter with this key in the queue."""
     if (link := store.get(_LINKS + row_key + SUFFIX)) is None:
