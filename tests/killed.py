@@ -20,6 +20,7 @@ from typing import Any
 
 import msgspec
 
+from benchmarks.data_copies import clone_folder
 from ropewalk.core.chain import Position
 from ropewalk.host.system import now_ns
 from ropewalk.runtime.node import Node, open_node
@@ -131,7 +132,7 @@ def die_at_each_record(story: Story) -> None:
     asyncio.run(_prepare(story, opened))
     for moment in MOMENTS:
         for records in count(1):
-            shutil.copytree(opened, copy)
+            clone_folder(opened, copy)
             fuse = Fuse(records, moment)
             ended = forked(lambda fuse=fuse: _work(story, copy, fuse))  # type: ignore[misc]
             found = _seen(story, copy) | {"moment": moment, "record": records, "ended": ended}

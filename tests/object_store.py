@@ -1,5 +1,6 @@
 """A real S3 server for tests: SeaweedFS on the loopback interface, without telemetry."""
 
+import asyncio
 import json
 import os
 import subprocess
@@ -9,6 +10,7 @@ from hashlib import sha256
 from shutil import which
 
 from ropewalk.host.ports import claim_ports
+from ropewalk.storage.buckets import open_bucket
 from tests import patient_httpx as httpx
 from tests.programs import PATH
 
@@ -38,6 +40,8 @@ class ObjectStore:
             monkeypatch.delenv(name)
         for name, value in self.environment.items():
             monkeypatch.setenv(name, value)
+        # The server's first upload can take longer than a start waits.
+        asyncio.run(open_bucket("s3://bucket").put("first", b"first"))
 
     def start(self):
         options = [

@@ -13,6 +13,7 @@ import msgspec
 
 from benchmarks import people
 from benchmarks.commits import ROOT, baseline_tree
+from benchmarks.data_copies import clone_folder
 from benchmarks.filling import filling
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.serving import served
@@ -47,7 +48,7 @@ def run_index(setting: Setting) -> Result:
     def build_us(tree: Path, partitions: int) -> float:
         setting.tell(f"{partitions} partitions, {tree.name}")
         shutil.rmtree(copy := setting.folder / "copy", ignore_errors=True)
-        shutil.copytree(setting.folder / str(partitions), copy)
+        clone_folder(setting.folder / str(partitions), copy)
         os.sync()
         return _microseconds("index", copy, rows, partitions, tree)["index build"]
 

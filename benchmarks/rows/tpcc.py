@@ -9,7 +9,6 @@ both begin with the same files. Caches are warmed.
 """
 
 import os
-import shutil
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
@@ -25,6 +24,7 @@ import msgspec
 import psycopg
 
 from benchmarks.commits import BASELINE, baseline_tree, compile_tree
+from benchmarks.data_copies import clone_folder
 from benchmarks.debian import program
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.rows import postgresql
@@ -97,7 +97,7 @@ def run(setting: Setting) -> Result:
         servers, warming = {}, []
         for number, (name, variant) in enumerate(_VARIANTS.items()):
             tree, loaded = trees.get(variant.commit, ROOT), setting.folder / (variant.commit or _PREVIOUS_COMMIT)
-            copy = shutil.copytree(loaded, setting.folder / str(number))
+            copy = clone_folder(loaded, setting.folder / str(number))
             servers[name] = stack.enter_context(serving(copy, tree, variant.env))
             # The first round fills a small cache.
             if name != _AS_RELEASED:

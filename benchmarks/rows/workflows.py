@@ -6,7 +6,6 @@ SQLite does unless it is told otherwise (`synchronous=FULL`).
 
 import asyncio
 import os
-import shutil
 import signal
 import sqlite3
 import subprocess
@@ -22,6 +21,7 @@ from typing import Any, Final, NamedTuple
 
 from benchmarks import short_workflows
 from benchmarks.bank import BANK
+from benchmarks.data_copies import clone_folder
 from benchmarks.debian import program
 from benchmarks.environment import resident_mb
 from benchmarks.jobs.producers import in_tasks
@@ -223,7 +223,7 @@ def run_start(setting: Setting) -> Result:
     took_s: dict[int, list[float]] = {runs: [] for runs in counts}
     for round_ in range(setting.scale.rounds):
         for runs in counts:
-            folder = shutil.copytree(setting.folder / str(runs), setting.folder / f"{runs}-{round_}")
+            folder = clone_folder(setting.folder / str(runs), setting.folder / f"{runs}-{round_}")
             took_s[runs].append(_start_s(folder))
     full_s, empty_s = (median(took_s[runs]) for runs in counts)
     name = f"workflows: start after kill -9 with {counts[0]:,} waiting runs, against none"

@@ -287,7 +287,8 @@ def _head(
     omitted = tuple(name for each in _with_companions(node) for name in BACKUP_OMITS.of(each.service))
     format_ = FORMAT_WITH_BLOBS if blobs else FORMAT
     apps = tuple(each.name for each in _with_companions(node) if IS_APP.of(each.service))
-    return Head(format_, _release(), time_ns, node.name, parts, _access_of(node), blobs, omitted, is_step, apps=apps)
+    head = Head(format_, _release(), time_ns, node.name, parts, _access_of(node), blobs, omitted, is_step, apps=apps)
+    return msgspec.structs.replace(head, identities=node.cluster.identities, is_held=node.cluster.hold.is_held)
 
 
 async def _with_console(node: Node, head: Head) -> Head:

@@ -207,6 +207,9 @@ AFTER_ARCHIVE: Final = ExtensionKey[Callable[[Any, int], Awaitable[None]] | None
 )
 """A function of a partition's leader and a new position that the archive can restore. It is retried after errors."""
 
+RELEASE_TIMERS: Final = ExtensionKey[Callable[[Any], Awaitable[bool]] | None]("ropewalk.release_timers", default=None)
+"""A function of the node that ends the hold which a restore has written into its logs, and says if there was one."""
+
 PurgeHook = Callable[[Any], Awaitable[None]]
 """A function that is awaited with the service's node, on every node. If it raises, the purge fails."""
 

@@ -1,28 +1,35 @@
 """Refuses a start on data that is not from one moment: a partition that was restored alone, or a lost service.
 
 The evidence is the numbers of the messages between partitions, and the stamps of `ropewalk.storage.start_stamps`. A
-cluster's roster and its nodes' folders show which services have run.
+cluster's roster and its nodes' folders show which services have run, and its engine stores each log's position at
+the last start.
 
-Not given:  in a cluster, noticing an older partition that has forgotten no message and has no newer checkpoint.
+Not given:  noticing a partition from after the last start, unless it has forgotten a message or a checkpoint.
 Checked by: tests/runtime/test_older_partitions.py, test_older_shared_logs.py
 """
 
 import asyncio
 import logging
 import os
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Final
+
+from msgspec.structs import replace
 
 from ropewalk.core.chain import START
 from ropewalk.core.mailbox import MailCounts
 from ropewalk.core.partitioning import log_name
 from ropewalk.core.placement import Roster
-from ropewalk.errors import Damaged, Rejected, RopewalkError
+from ropewalk.errors import Damaged, NotAccepted, OutcomeUnknown, Rejected, RopewalkError
+from ropewalk.runtime.extensions import MAY_BEGIN_EMPTY
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.service import Service
 from ropewalk.storage.engine import InspectableEngine
+from ropewalk.storage.identity import DataRecord, IdentityRegister, update_record
+from ropewalk.storage.log import Log
 from ropewalk.storage.read_levels import STRONG
 from ropewalk.storage.roster import replica_folder
 from ropewalk.storage.sqlite import partitions_in
@@ -44,19 +51,28 @@ _CONFIRM_S: Final = 5.0
 """How long a start waits for the current state of the replicas that seem older."""
 
 
-def check_folder(folder: Path, services: Sequence[Service]) -> None:
-    """Raise Damaged if a service's data has vanished, or if only a part of it is from an older copy."""
+def check_folder(folder: Path, services: Sequence[Service]) -> list[str]:
+    """Raise Damaged if a service's data has vanished, or if only a part of it is from an older copy.
+
+    Return those of the `services` that start empty, because the operator has accepted that.
+    """
     lost, missed = lost_services(folder), missed_starts(folder)
     for service in services:
         names = {each.name for each in service.together()}
         older = ", ".join(log_name(*place) for place in older_among(missed, names))
-        if service.name in lost:
-            _refuse(f"{service.name} has run in {folder}, but its log is missing.", "start without its data")
+        if missing := next((name for name in _irreplaceable(service) if name in lost), None):
+            _refuse(f"{missing} has run in {folder}, but its log is missing.", "start without its data")
         elif older:
             problem = f"The data of {older} is older than the other partitions: it is from before the last start."
             _refuse(problem, "go on without the later writes")
         elif any(count for (name, _), count in missed.items() if name in names):
             LOG.warning("The data of %s is a copy from before its last start in %s.", service.name, folder)
+    return [each.name for each in services if each.name in lost]
+
+
+def _irreplaceable(service: Service) -> list[str]:
+    """Return the names of a service and of the companions that other logs can't rebuild."""
+    return [each.name for each in service.together() if each is service or not MAY_BEGIN_EMPTY.of(each)]
 
 
 def check_names(folder: Path, services: Sequence[Service]) -> None:
@@ -71,20 +87,58 @@ def check_names(folder: Path, services: Sequence[Service]) -> None:
         )
 
 
-async def check_shared_logs(engine: InspectableEngine, services: Sequence[Service], roster: Roster) -> None:
-    """Raise Damaged if a service has run in this cluster or on this node, but its first log is empty."""
-    folder, now_s = getattr(engine, "folder", None), asyncio.get_running_loop().time
-    for service in services:
-        has_run_here = folder is not None and any(folder.glob(f"{service.name}/[0-9]*/{_WRITTEN}"))
+async def check_shared_logs(engine: InspectableEngine, services: Sequence[Service], roster: Roster) -> list[str]:
+    """Raise Damaged if a service has run in this cluster or on this node, but its first log is empty.
+
+    Return those of the `services` that start empty, because the operator has accepted that.
+    """
+    folder, lost = getattr(engine, "folder", None), set()
+    for name in dict.fromkeys(name for service in services for name in _irreplaceable(service)):
+        has_run_here = folder is not None and any(folder.glob(f"{name}/[0-9]*/{_WRITTEN}"))
         # An emptied node lists a new service without opening its logs.
-        if has_run_here or any(service.name in each.services and not each.is_emptied for each in roster.values()):
-            ends_s = now_s() + _BEHIND_S
-            while not await engine.has_records(service.name, 0):
-                if now_s() >= ends_s:
-                    problem = f"{service.name} has run in this cluster, but its log is missing."
-                    _refuse(f"{problem} Check the engine's URL.", "start without its data")
-                    break
-                await asyncio.sleep(_POLL_S)
+        has_run = has_run_here or any(name in each.services and not each.is_emptied for each in roster.values())
+        if has_run and not await _becomes_true(partial(engine.has_records, name, 0)):
+            problem = f"{name} has run in this cluster, but its log is missing."
+            _refuse(f"{problem} Check the engine's URL.", "start without its data")
+            lost.add(name)
+    return [each.name for each in services if each.name in lost]
+
+
+async def check_position(record: DataRecord, service: str, number: int, log: Log) -> None:
+    """Raise Damaged if a shared log ends before the position that it had at an earlier start."""
+    stamp = record.services[service].positions.get(number, START) if service in record.services else START
+
+    async def reaches_stamp() -> bool:
+        return stamp == START or await log.last() >= stamp
+
+    if not await _becomes_true(reaches_stamp):
+        problem = f"The data of {log_name(service, number)} is from before the last start, at position {stamp}."
+        _refuse(problem, "go on without the later writes")
+
+
+async def stamp_positions(register: IdentityRegister, replicas: Collection[LocalPartition]) -> None:
+    """Store the replicas' positions in the engine, unless that is full."""
+
+    def stamped(record: DataRecord) -> DataRecord:
+        positions = {name: dict(each.positions) for name, each in record.services.items()}
+        for replica in replicas:
+            service, number = replica.identity.service, replica.identity.partition
+            positions.setdefault(service, {})[number] = replica.partition.applied.position
+        services = {name: replace(each, positions=positions[name]) for name, each in record.services.items()}
+        return replace(record, services=services)
+
+    with suppress(NotAccepted, OutcomeUnknown):
+        await update_record(register, stamped)
+
+
+async def _becomes_true(check: Callable[[], Awaitable[bool]]) -> bool:
+    now_s = asyncio.get_running_loop().time
+    ends_s = now_s() + _BEHIND_S
+    while not await check():
+        if now_s() >= ends_s:
+            return False
+        await asyncio.sleep(_POLL_S)
+    return True
 
 
 def stamp_shared_logs(engine: InspectableEngine, replicas: Iterable[LocalPartition]) -> None:

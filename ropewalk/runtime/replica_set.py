@@ -11,6 +11,9 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iter
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, cast
+from weakref import WeakSet
+
+from msgspec.structs import replace
 
 from ropewalk.core.chain import START, BrokenChain
 from ropewalk.core.machine import IncompatibleCode, Interlocked, Machine, Resharding
@@ -57,6 +60,7 @@ from ropewalk.runtime.service import Service
 from ropewalk.runtime.topology import HAS_WRITTEN, TopologyView, proves_written
 from ropewalk.runtime.worker import Worker
 from ropewalk.storage.engine import Engine, Storage
+from ropewalk.storage.log import Log
 from ropewalk.storage.roster import PlacingEngine
 
 if TYPE_CHECKING:
@@ -110,10 +114,12 @@ class ReplicaSet:
         """Functions that are called when a replica has become read-only, or has resumed."""
         self.may_lead = True
         """False if replicas that are added must take no leadership."""
-        self.holds_work = False
-        """True if the machines that begin work by themselves, as an app's does, must begin none."""
+        self.check_log: Callable[[str, int, Log], Awaitable[None]] | None = None
+        """A function that may refuse a start. It gets the service's name, and a partition's number and log."""
         self.count_nodes: Callable[[], int] = lambda: 1
         self._engine = engine
+        self._holds_work = False
+        self._held_machines = WeakSet[Interlocked]()
         self._bounds, self._now_ns, self._accept_replay, self._opinions = bounds, now_ns, accept_replay, opinions
         self._older_than, self._before_writing = older_than, before_writing
         self._switchboard: RpcTransport | None = getattr(engine, "switchboard", None)
@@ -126,6 +132,17 @@ class ReplicaSet:
         self._supervisors: dict[LocalPartition, asyncio.Task[None]] = {}
         self._stopping: set[LocalPartition] = set()
         self._tasks: Tasks
+
+    def hold_work(self, write_refusal: Callable[[], str]) -> None:
+        """Keep the machines that begin work by themselves, as an app's does, from it. Call it before `start`."""
+        self._holds_work = True
+        self._bounds = replace(self._bounds, write_refusal=write_refusal)
+
+    def release_work(self) -> None:
+        """End `hold_work`. A machine whose work is due keeps asking for records, so none needs to be woken."""
+        self._holds_work = False
+        for machine in self._held_machines:
+            machine.is_draining = False
 
     @asynccontextmanager
     async def running(self, *, is_system: bool = False) -> AsyncIterator[None]:
@@ -214,6 +231,9 @@ class ReplicaSet:
             )
         else:
             await check_none_empty({each.log_name: each.replica.storage for each in partitions})
+        if self.check_log is not None:
+            for partition in partitions:
+                await self.check_log(service.name, partition.identity.partition, partition.replica.storage.log)
         await self._before_writing()
         for partition in partitions:
             await self._recover(service, partition)
@@ -439,8 +459,9 @@ class ReplicaSet:
         if isinstance(machine, Evaluating):
             machine.count_nodes = self.count_nodes
             machine.replica_of = partial(self._machine_of, service.name)
-        if self.holds_work and isinstance(machine, Interlocked):
+        if self._holds_work and isinstance(machine, Interlocked) and not machine.is_draining:
             machine.is_draining = True
+            self._held_machines.add(machine)
         if isinstance(machine, Resharding):
             machine.on_topology = partial(self._note_topology, service, machine)
         return machine

@@ -38,6 +38,15 @@ from ropewalk.runtime.stored_companions import with_stored_companions
 from ropewalk.storage.backup_format import Content, End, Frame, Head, Part, PartitionAt, Piece, Records, read_frames
 from ropewalk.storage.blobs.files import FileBlobs
 from ropewalk.storage.engine import Engine, InspectableEngine, Storage
+from ropewalk.storage.identity import (
+    DataIdentity,
+    DataRecord,
+    ServiceRecord,
+    located,
+    new_id,
+    register_of,
+    update_record,
+)
 from ropewalk.storage.log import BulkLog
 from ropewalk.storage.roster import LeasingEngine
 from ropewalk.storage.snapshots import copy_snapshot, read_stored
@@ -122,6 +131,8 @@ async def _fill(
     on_blob: Callable[[], None] = lambda: None,
 ) -> None:
     storages = await _open_empty(head, engine)
+    if (register := register_of(engine)) is not None:
+        await update_record(register, lambda record: _with_identities(located(record, register), head))
     if prepare is not None:
         await prepare(engine, head)
     # Before anything else: a log that begins behind its snapshot can't be opened until that is there.
@@ -144,6 +155,15 @@ async def _fill(
         await _restore_part(incoming, storages[log], head.partitions[log])
         on_part(log)
     await incoming.take(End)
+
+
+def _with_identities(record: DataRecord, head: Head) -> DataRecord:
+    """Return a record with a backup's services, each on a new branch. One of 0.9.0 has no identities yet."""
+    services = dict(record.services)
+    for name in {at.service for at in head.partitions.values()}:
+        id_ = head.identities[name].id if name in head.identities else new_id()
+        services[name] = ServiceRecord(DataIdentity(id_, new_id()))
+    return msgspec.structs.replace(record, services=services)
 
 
 async def restore_divided(

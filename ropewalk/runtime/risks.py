@@ -106,13 +106,8 @@ def _of_engine(cluster: Cluster, engine: Engine) -> Iterator[Risk]:
             "Without `sync_interval: always`, a power failure loses acknowledged writes.",
             "Add each server's monitoring URL to the engine's URL, as `monitor=`, and make sure that it answers.",
         )
-    if cluster.is_copy:
-        yield Risk(
-            "copy",
-            "The data is served as a copy.",
-            "No job, workflow or webhook runs, and nothing is archived.",
-            "If this is production, start without --copy, `copy=True` and ROPEWALK_COPY.",
-        )
+    for finding in cluster.hold.findings():
+        yield Risk(finding.kind, finding.problem, finding.reason, finding.action)
 
 
 def _of_access(access: "AccessFolder | None") -> Iterator[Risk]:

@@ -27,6 +27,7 @@ from ropewalk.core.chain import NO_CHECKSUM, Position
 from ropewalk.core.codec import checksum
 from ropewalk.core.consistent_cut import Reached
 from ropewalk.errors import Damaged, Rejected
+from ropewalk.storage.identity import DataIdentity
 
 _COMPRESSED: Final = (b"\x1f\x8b", b"BZh", b"\xfd7zXZ\0", b"\x28\xb5\x2f\xfd", b"PK\3\4")
 """The magic numbers of gzip, bzip2, xz, Zstandard and ZIP."""
@@ -67,7 +68,8 @@ class Head(Frame, frozen=True):
     `is_step` marks a step, in which `base` is the reader's position. `restart` is "trimmed" or "diverged" in a full
     backup that was sent in place of a step. `console` has the console's users and actions, in a full backup.
     `apps` names the services that are an `App`. 0.6.0 didn't write it. `keys` has the grants of access control, in a
-    full backup and in an archive's step that changes them. 0.9.0 didn't write it.
+    full backup and in an archive's step that changes them. `identities` are those of the services' data, and
+    `is_held` is true if that is a copy which was never resumed. 0.9.0 wrote none of these three.
     """
 
     format: int
@@ -83,6 +85,8 @@ class Head(Frame, frozen=True):
     console: bytes = b""
     apps: tuple[str, ...] | None = None
     keys: bytes = b""
+    identities: Mapping[str, DataIdentity] = {}
+    is_held: bool = False
 
 
 _Since = Mapping[str, tuple[Annotated[int, msgspec.Meta(ge=0, le=2**62)], bytes]]

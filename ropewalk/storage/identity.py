@@ -14,6 +14,7 @@ Not given:  noticing a clone of a whole disk or database.
 Checked by: tests/storage/test_identity.py
 """
 
+import fcntl
 import os
 from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
@@ -30,6 +31,7 @@ from ropewalk.storage.files import usable
 
 RECORD_FILE: Final = "identity.json"
 _ORIGIN_FILE: Final = "origin.txt"
+_LOCK_FILE: Final = ".identity.lock"
 
 
 class DataIdentity(msgspec.Struct, frozen=True):
@@ -51,7 +53,8 @@ class ServiceRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     """What an engine stores about one service's data, beside its logs.
 
     `is_resuming` is set when the hold ends, until a node has marked the archive and released the timers. `claims` are
-    the ids of the archive's marks that admit this data. `archived_to` is the archive that has had it.
+    the ids of the archive's marks that admit this data. `archived_to` is the archive that has had it. On a shared
+    engine, `positions` has each partition's position when a node last started it.
     """
 
     identity: DataIdentity
@@ -59,6 +62,7 @@ class ServiceRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     is_resuming: bool = False
     claims: tuple[str, ...] = ()
     archived_to: str = ""
+    positions: Mapping[int, int] = {}
 
     def held(self, hold: Hold) -> "ServiceRecord":
         """Return the record of a copy of this data."""
@@ -71,10 +75,18 @@ class DataRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     services: Mapping[str, ServiceRecord] = {}
     origin: FileOrigin | None = None
 
+    def of(self, names: Collection[str]) -> list[ServiceRecord]:
+        """Return the records of those of the named services that it has."""
+        return [each for name, each in self.services.items() if name in names]
+
     def changing(self, names: Collection[str], change: Callable[[ServiceRecord], ServiceRecord]) -> "DataRecord":
         """Return the record with a change to those of the named services that it has."""
         services = {name: change(each) if name in names else each for name, each in self.services.items()}
         return replace(self, services=services)
+
+    def without(self, names: Collection[str]) -> "DataRecord":
+        """Return the record without the named services, whose data is lost."""
+        return replace(self, services={name: each for name, each in self.services.items() if name not in names})
 
     def including(self, names: Collection[str]) -> "DataRecord":
         """Return the record with a new identity for each of the named services that has none."""
@@ -111,24 +123,28 @@ class MemoryRegister:
 
 
 class FolderRegister:
-    """The `IdentityRegister` of a data folder. It needs no lock, so a command can use it beside a running node."""
+    """The `IdentityRegister` of a data folder. It has its own lock, so a command can use it beside a running node."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
 
     async def read(self) -> bytes:
-        file = self._folder / RECORD_FILE
         with usable(self._folder):
-            return file.read_bytes() if file.exists() else b""
+            return self._read()
 
     async def swap(self, old: bytes, new: bytes) -> bool:
-        if await self.read() != old:
-            return False
         file = self._folder / RECORD_FILE
-        with usable(self._folder):
+        with usable(self._folder), (self._folder / _LOCK_FILE).open("ab") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            if self._read() != old:
+                return False
             # The server must still be able to read it after a command of root.
             write_private(file, new, keeps_owner=bool(old) and os.geteuid() == 0)
         return True
+
+    def _read(self) -> bytes:
+        file = self._folder / RECORD_FILE
+        return file.read_bytes() if file.exists() else b""
 
     def origin(self) -> FileOrigin:
         """Return the origin of the folder's file origin.txt, which is created if it is missing."""
@@ -179,6 +195,24 @@ async def identify(register: IdentityRegister, names: Collection[str]) -> DataRe
         return await update_record(register, lambda stored: located(stored, register).including(names))
     except (NotAccepted, OutcomeUnknown):
         return record
+
+
+async def resume_all(register: IdentityRegister) -> bool:
+    """End the hold of all services, also in a copied folder that has never started. Return whether there was one."""
+    record = await update_record(register, lambda stored: located(stored, register))
+    await update_record(register, lambda stored: resumed(stored, stored.services))
+    return any(each.hold for each in record.services.values())
+
+
+def resumed(record: DataRecord, names: Collection[str]) -> DataRecord:
+    """Return a record in which the named services are no longer held, and have a claim for their archive."""
+    claim = new_id()
+
+    def resume(each: ServiceRecord) -> ServiceRecord:
+        # The archive has the earlier claim until a node has marked it.
+        return replace(each, hold=None, is_resuming=True, claims=(*each.claims[-1:], claim)) if each.hold else each
+
+    return record.changing(names, resume)
 
 
 def located(record: DataRecord, register: IdentityRegister) -> DataRecord:

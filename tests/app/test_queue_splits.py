@@ -160,6 +160,7 @@ def test_workers_split_queues_and_the_app_under_load_and_a_backup_restores_them(
             await command("job", "retry", run.id, "--url", url)
             await command("backup", tmp_path / "backup", "--url", url)
             await command("restore", tmp_path / "backup", "--engine", restored)
+            await command("resume", "--engine", restored)
             return run
 
     async def after(run):

@@ -1,13 +1,13 @@
-"""Work that a restore repeats keeps its idempotency keys, and `--hold-timers` keeps it from running."""
+"""Work that a restore repeats keeps its idempotency keys, and waits until the data is resumed."""
 
 from copy import deepcopy
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from shutil import copytree
 
 import pytest
 
+from benchmarks.data_copies import clone_folder
 from ropewalk import App, Flow, this_step
 from ropewalk.app.database.store.schema import KEY_EPOCH
 from ropewalk.app.database.transactions.key_epochs import NUMBER_BYTES, current
@@ -77,11 +77,6 @@ def subscribe(name: str) -> None:
     trials.add(Trial(name, until := app.now() + timedelta(seconds=10)))
     renew.using(at=until).enqueue()
     approval.using(key=name).enqueue()
-
-
-@app.command
-def renew_tomorrow() -> None:
-    renew.using(after=timedelta(days=1)).enqueue()
 
 
 @app.command
@@ -210,32 +205,18 @@ def test_an_event_that_is_delivered_again_gives_its_job_the_same_key(tmp_path):
     with source.open(f"sqlite:{tmp_path}/1"):
         sell.call_sync()
         sell.call_sync()
-    copytree(tmp_path / "1", tmp_path / "2")
+    clone_folder(tmp_path / "1", tmp_path / "2")
     for copy in 1, 2:
         with subscriber.open(f"sqlite:{tmp_path}/{copy}", together=[source]):
             until_sync(lambda count: len(keys) == count, 2 * copy)
     assert len(set(keys)) == 2
 
 
-@pytest.mark.parametrize("work", ["nothing", "timer", "wait"])
-def test_a_restore_recommends_the_hold_if_an_app_has_timers_or_waits(tmp_path, work):
-    with running("serve", f"{__name__}:app", "--partitions", "3") as node, app.connect(node.url):
-        if work == "timer":
-            renew_tomorrow.call_sync()
-        elif work == "wait":
-            approval.start_sync()
-        assert ropewalk("backup", f"{tmp_path}/backup", "--url", node.url).returncode == 0
-    for number, options in enumerate([(), ("--paused",), ("--hold-timers",)]):
-        restored = ropewalk("restore", f"{tmp_path}/backup", "--engine", f"sqlite:{tmp_path}/{number}", *options)
-        assert restored.returncode == 0, restored.stderr
-        assert ("again with --hold-timers" in restored.stdout) == (work != "nothing" and number < 2)
-
-
 @pytest.mark.parametrize("options", [(), (f"{__name__}:app", "--partitions", "4")])
 def test_held_timers_outlast_a_restart_and_a_split_until_they_are_resumed(tmp_path, options):
     engine = "--engine", f"sqlite:{tmp_path}/new"
     restored = ropewalk("restore", str(BACKUP), *options, *engine, "--hold-timers")
-    assert "ropewalk job resume-timers" in restored.stdout, restored.stderr
+    assert "ropewalk resume" in restored.stdout, restored.stderr
     assert "renewals, runs of approval: 3 running" in restored.stdout
     assert "renewals, schedule renew" in restored.stdout
     with app.open(engine[1]):
@@ -245,14 +226,14 @@ def test_held_timers_outlast_a_restart_and_a_split_until_they_are_resumed(tmp_pa
         def count_bills():
             return sum(each["id"].startswith("charge:") for each in asked(node, "job", "list"))
 
-        def held_logs():
-            return sum("resume-timers" in str(each) for each in httpx.get(f"{node.url}/health").json()["attention"])
+        def needs_attention():
+            return {each["kind"] for each in httpx.get(f"{node.url}/health").json()["attention"]}
 
         if not options:
             asked(node, "split", "--partitions", "4")
-        until_sync(lambda: held_logs() == 4, limit_s=30, every_s=0.1)
+        assert "held" in needs_attention()
         assert (trial_counts.call_sync(), count_bills()) == ((3, 3), 0)
         approval.run_with_id("approval:ada").answer_sync("approve", "still in time")
         assert [asked(node, "job", "resume-timers")[0]["were_held"] for _ in range(2)] == [True, False]
         assert trial_counts.call_sync() == (0, 0)
-        until_sync(lambda: count_bills() == 3 * 4 and not held_logs())
+        until_sync(lambda: count_bills() == 3 * 4 and not needs_attention() & {"held", "timers"})

@@ -17,7 +17,7 @@ from ropewalk import App, Flow, Refuse
 from ropewalk.app import AppUsageError
 from ropewalk.coordination.workflows.flow import WorkflowUsageError
 from ropewalk.coordination.workflows.replay import Replay
-from ropewalk.errors import Failed, OutcomeUnknown, Rejected
+from ropewalk.errors import Damaged, Failed, OutcomeUnknown, Rejected
 from tests.app.onboarding import Account, nightly, onboarding
 from tests.app.test_jobs import served
 from tests.cli.running import ROOT
@@ -96,7 +96,8 @@ def test_only_the_first_workflow_of_an_app_begins_empty_without_a_warning(tmp_pa
 
     assert warnings_of_a_start(has_workflow=False) == warnings_of_a_start(has_workflow=True) == []
     shutil.rmtree(tmp_path / "mail-workflows")
-    assert warnings_of_a_start(has_workflow=True) == ["mail-workflows"]
+    with pytest.raises(Damaged, match="mail-workflows has run in"):
+        warnings_of_a_start(has_workflow=True)
 
 
 def test_a_run_is_answered_and_cancelled_from_outside_and_from_a_command(o):

@@ -82,7 +82,8 @@ def test_a_restore_names_jobs_and_webhooks_and_can_pause_them(tmp_path):
     with running(*SERVE, "--engine", engine) as node:
         assert [(each["is_paused"], each["waiting"]) for each in asked(node, "job", "queues")] == [(True, 1)]
         assert "restored with --paused" in httpx.get(f"{node.url}/webhooks").text
-        asked(node, "job", "resume", "mail")
+        assert "still held" in run("job", "resume", "mail", "--url", node.url)
+        asked(node, "resume")
         until_sync(lambda: not asked(node, "job", "queues")[0]["waiting"])
 
 

@@ -154,6 +154,7 @@ job split mail
 job resume-timers
 readers forget audit
 readers list
+resume
 rewind
 saga answer 1 pay done
 saga compensate 1

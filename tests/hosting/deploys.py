@@ -331,6 +331,8 @@ async def deploy_and_check(
         server.run("CREATE ROLE team LOGIN")
         async with httpx.AsyncClient(trust_env=False) as http:
             archive = None if is_small else folder / "archive"
+            if archive is not None:
+                archive.mkdir(parents=True)
             platform = Platform(folder, "", http, stack, archive=archive, leads_on_traffic=leads_on_traffic)
             load = Load(platform, Random(seed), rate=rate, sends_keys=planted != "no-keys")
             loses_commits = planted == "stale-database"
@@ -421,6 +423,7 @@ async def _check_restores(deploys):
     from_archive = deploys.new_database()
     engine = f"{from_archive}?ephemeral=on&folder={quote(str(platform.folder / 'restore'))}"
     assert await platform.run(deploys.current, "restore", str(platform.archive), "--engine", engine) == 0
+    assert await platform.run(deploys.current, "resume", "--engine", engine) == 0
     platform.archive = None
     for url in from_dump, from_archive:
         platform.database_url = url

@@ -58,6 +58,7 @@ NAMED_OTHERWISE = {
     "/cluster/drain": "it says whether the node is to lead anything: a repeat says the same",
     "/cluster/home": "it says which region is to lead: a repeat says the same",
     "/cluster/move": "it says which node is to lead: a repeat says the same",
+    "/cluster/resume": "it ends a hold: a repeat finds none",
     "/cluster/rewind": "it sets back only what is ahead: a repeat finds nothing",
     "/cluster/split": "it names the result: a repeat finds that split running or done",
     "/cluster/split/cancel": "a repeat finds the split cancelled",

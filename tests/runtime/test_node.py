@@ -162,11 +162,8 @@ def test_a_service_beside_of_which_nothing_is_left_is_not_begun_anew_if_it_has_h
     shutil.copytree(tmp_path / "bank-transactions", tmp_path / "backup")
     shutil.rmtree(tmp_path / "bank-transactions")
     for _ in range(2):
-        with pytest.raises(
-            Damaged, match=r"^All data of bank-transactions/0 is missing, .*restore them from a backup"
-        ):
+        with pytest.raises(Damaged, match=r"^bank-transactions has run in .*, but its log is missing"):
             asyncio.run(run())
-    shutil.rmtree(tmp_path / "bank-transactions")
     shutil.move(tmp_path / "backup", tmp_path / "bank-transactions")
     asyncio.run(run())
 
@@ -184,8 +181,7 @@ def test_a_service_beside_that_begins_where_others_have_run_is_told_of(
         return [record.getMessage() for record in caplog.records]
 
     followed = with_webhooks(counters(1))
-    assert begun(followed) == begun(followed) == []
-    shutil.rmtree(tmp_path / "counters-webhooks")
+    assert begun(counters(1)) == begun(counters(1)) == []
     (told,) = begun(followed)
     assert told.startswith("counters-webhooks has no data, but services on the same node do")
     assert begun(followed) == []

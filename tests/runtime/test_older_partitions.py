@@ -5,10 +5,12 @@ import shutil
 
 import pytest
 from click.testing import CliRunner
+from msgspec.structs import replace
 
 from ropewalk import App, open_node
 from ropewalk.cli.main import main
 from ropewalk.errors import Damaged
+from ropewalk.events.webhooks.service import with_webhooks
 from ropewalk.storage.sqlite import SqliteEngine
 from ropewalk.storage.start_stamps import older_among
 from tests.runtime.town import SOURCE, TARGET, Fill, Pay, town
@@ -82,8 +84,12 @@ def test_a_restored_service_starts_again_after_its_stamps_were_interrupted(tmp_p
 
 def test_a_restored_service_is_not_compared_with_an_unrelated_one(tmp_path):
     data = with_older(tmp_path, "town", Fill(SOURCE, 5))
-    with App("shop").open(f"sqlite:{data}"):
-        pass
+
+    async def start_another():
+        async with open_node(replace(town(1), name="village"), SqliteEngine(data)):
+            pass
+
+    asyncio.run(start_another())
     assert (damaged(data), run(data)) == ([], 9)
 
 
@@ -103,3 +109,19 @@ def test_an_app_whose_log_is_lost_is_refused_with_a_short_traceback(tmp_path):
             pass
         assert len(raised.traceback) == 2
     assert damaged(tmp_path) == ["shop/0"]
+
+
+def test_a_lost_companion_is_refused_and_only_a_lost_service_gets_a_new_identity(tmp_path, monkeypatch):
+    async def identity():
+        async with open_node(with_webhooks(town(1)), SqliteEngine(tmp_path)) as node:
+            return node.cluster.identities["town"]
+
+    first = asyncio.run(identity())
+    shutil.rmtree(tmp_path / "town-webhooks")
+    with pytest.raises(Damaged, match=r"town-webhooks has run in .*, but its log is missing"):
+        asyncio.run(identity())
+    monkeypatch.setenv("ROPEWALK_ACCEPT_LOSS", "1")
+    assert asyncio.run(identity()) == first
+    for name in "town", "town-webhooks":
+        shutil.rmtree(tmp_path / name)
+    assert asyncio.run(identity()).id != first.id

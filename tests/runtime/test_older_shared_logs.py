@@ -110,3 +110,31 @@ def test_a_new_service_may_begin_on_an_emptied_node(cluster, monkeypatch):  # no
                 assert (await node.get(SOURCE)).value == 1
 
     asyncio.run(main())
+
+
+def test_a_log_from_before_the_last_start_is_refused_without_any_message(cluster, monkeypatch):  # noqa: F811
+    monkeypatch.setattr("ropewalk.runtime.older_partitions._BEHIND_S", 0)
+    restored = Cluster(cluster._url.partition("&namespace")[0], cluster.folder / "restored")
+
+    async def main():
+        async with open_node(town(2), cluster.engine("a")) as node:
+            await node.call(Fill(SOURCE, 1))
+            older = await node.replicas[1].replica.storage.log.read(after=0, limit=100)
+        async with open_node(town(2), engine := cluster.engine("a")) as node:
+            newer = await node.replicas[0].replica.storage.log.read(after=0, limit=100)
+            target = restored.engine("a")
+            await target.identity_register.swap(b"", await engine.identity_register.read())
+        for number, records in enumerate([newer, older]):
+            log = (await target.open("town", number)).log
+            for record in records:
+                await log.append(record.payload)
+        await target.close()
+        for _ in range(2):
+            with pytest.raises(Damaged, match="town/1 is from before the last start"):
+                await open_node(town(2), restored.engine("a")).__aenter__()
+        monkeypatch.setenv("ROPEWALK_ACCEPT_LOSS", "1")
+        for _ in range(2):
+            async with open_node(town(2), restored.engine("a")):
+                monkeypatch.delenv("ROPEWALK_ACCEPT_LOSS", raising=False)
+
+    asyncio.run(main())

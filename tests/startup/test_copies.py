@@ -1,5 +1,6 @@
-"""A node with `copy` serves its data, and begins no work that the original may do too."""
+"""Copied or restored data takes calls, and begins no work that the original may do too, until it is resumed."""
 
+import shutil
 from dataclasses import dataclass
 from datetime import timedelta
 from types import SimpleNamespace
@@ -16,14 +17,17 @@ from ropewalk.net.http_client.sender import Answer
 from ropewalk.runtime.extensions import LEADER_TASK, extend
 from ropewalk.runtime.service import Companion, Service
 from ropewalk.startup.options import resolve_options
+from ropewalk.storage.identity import resume_all
 from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests import patient_httpx as httpx
 from tests.cli.archived_app import add, app, numbers
-from tests.cli.running import asked, running
+from tests.cli.running import asked, ropewalk, running
 from tests.events.webhooks.shop import Pay, Shop, apply
 from tests.runtime.test_handles import COUNTERS
 from tests.runtime.test_replicas import passed
+from tests.waiting import until_sync
 
 
 @dataclass
@@ -70,7 +74,7 @@ def shop(effects):
 
 
 @pytest.mark.parametrize("partitions", [1, 2])
-def test_a_copy_answers_calls_and_its_work_waits_for_a_start_without_the_option(partitions):
+def test_a_copy_answers_calls_and_its_work_waits_until_it_is_resumed(partitions):
     async def scenario():
         engine, s = MemoryEngine(), shop(effects := set())
         options = {"clock_ns": virtual_loop().now_ns, "partitions": partitions}
@@ -85,8 +89,14 @@ def test_a_copy_answers_calls_and_its_work_waits_for_a_start_without_the_option(
             assert (report.attention, [each.kind for each in report.notices]) == ([], ["copy"])
             with pytest.raises(NotAccepted, match="gives no jobs"):
                 await POLL.give(node, Poll("a worker", ["mail"], 1, 10_000), None)
-        async with s.app.open(engine, **options):
+            with pytest.raises(Rejected, match="Start it without --copy"):
+                await node.cluster.hold.resume()
+        async with s.app.open(engine, **options) as node:
             await passed(61)
+            assert ([each.kind for each in node.cluster.attention.entries()], effects) == (["held"], set())
+            assert [await node.cluster.hold.resume() for _ in range(2)] == [True, False]
+            await passed(61)
+            assert node.cluster.attention.entries() == []
         assert effects == {"job", "schedule", "step", "timer"}
 
     run_virtual(scenario())
@@ -109,7 +119,7 @@ def test_a_copy_of_a_service_runs_no_task(is_copy):
     assert len(started) == (0 if is_copy else 3)
 
 
-def test_a_copy_sends_no_webhook_and_a_start_without_the_option_does():
+def test_a_copy_sends_no_webhook_until_it_is_resumed():
     posted = []
 
     async def post(url, **_):
@@ -125,6 +135,7 @@ def test_a_copy_sends_no_webhook_and_a_start_without_the_option_does():
             await node.call(Pay("a"))
             await passed(60)
         assert posted == []
+        assert await resume_all(engine.identity_register)
         async with open_node(service, engine, clock_ns=virtual_loop().now_ns):
             await passed(1)
         assert posted == ["https://partner.example/events"]
@@ -137,7 +148,7 @@ def test_the_variable_counts_in_an_embedded_app_and_keeps_it_from_the_originals_
     options = {"archive": tmp_path / "archive", "mirror": f"sqlite:{tmp_path}/mirror.db"}
     with app.open(f"sqlite:{tmp_path}/data", link="postgresql://127.0.0.1:1/none", **options) as node:
         add.call_sync(1)
-        assert node.cluster.is_copy
+        assert node.cluster.hold.is_copy
     assert [each.name for each in tmp_path.iterdir()] == ["data"]
     monkeypatch.setenv("ROPEWALK_COPY", "staging")
     with pytest.raises(Rejected, match="ROPEWALK_COPY"):
@@ -155,3 +166,76 @@ def test_a_served_copy_leaves_the_archive_and_the_mirror_alone(tmp_path, workers
         assert not any(each["done"] for each in asked(node, "job", "queues"))
         assert node.stop() == 0
     assert [each.name for each in tmp_path.iterdir()] == ["data"]
+
+
+def test_all_nodes_of_a_cluster_follow_a_resumption_and_a_stray_copy_holds_none():
+    working = set()
+
+    async def task(node, _):
+        working.add(node.cluster.name)
+
+    async def scenario():
+        shared = SharedMemory()
+        service = extend(COUNTERS, companions=[Companion(replace(COUNTERS, name="other"), on_every_node=task)])
+        a, b, stray = shared.engine(), shared.engine(), shared.engine()
+        async with open_node(service, a, copy=True):
+            pass
+        async with open_node(service, a) as first, open_node(service, b):
+            await passed(5)
+            assert working == set()
+            await first.cluster.hold.resume()
+            await passed(5)
+            assert working == {a.member, b.member}
+            async with open_node(service, stray, copy=True):
+                pass
+        async with open_node(service, a) as first:
+            assert not first.cluster.hold.is_held
+
+    run_virtual(scenario())
+
+
+def test_a_copied_folder_of_an_embedded_app_is_resumed_through_its_engine(tmp_path):
+    s = shop(effects := set())
+    with s.app.open(f"sqlite:{tmp_path}/data", work=False) as node:
+        s.mail.start_sync("a")
+        assert not node.cluster.hold.is_held
+    shutil.copytree(tmp_path / "data", tmp_path / "copy")
+    with s.app.open(engine := f"sqlite:{tmp_path}/copy") as node:
+        s.place.call_sync("b")
+        assert (node.cluster.hold.is_held, effects) == (True, set())
+        assert "is resumed" in ropewalk("resume", "--engine", engine).stdout
+        until_sync(lambda: {"job", "step", "timer"} <= effects)
+    assert "was not held" in ropewalk("resume", "--engine", engine).stdout
+    assert "has no data" in ropewalk("resume", "--engine", f"{engine}-mistyped").stderr
+
+
+@pytest.mark.parametrize("workers", ["1", "2"])
+def test_a_held_copy_says_so_and_leaves_the_backup_archive_and_mirror_to_the_original(tmp_path, workers):
+    def files():
+        return {each: each.read_bytes() for each in (tmp_path / "archive").rglob("*") if each.is_file()}
+
+    def run(*words):
+        return ropewalk(*words, "--url", node.url)
+
+    serve = "serve", "tests.cli.archived_app:app", "--workers", workers, "--archive", f"{tmp_path}/archive"
+    backup, mirror = ("backup", f"{tmp_path}/backup"), ("mirror", "--once", "--to", f"sqlite:{tmp_path}/mirror.db")
+    with running(*serve, "--engine", f"sqlite:{tmp_path}/data") as node, app.connect(node.url):
+        add.call_sync(1)
+        assert (run(*backup).returncode, run(*mirror).returncode, node.stop()) == (0, 0, 0)
+    shutil.copytree(tmp_path / "data", tmp_path / "copy")
+    archived = files()
+    with running(*serve, "--engine", f"sqlite:{tmp_path}/copy") as node, app.connect(node.url):
+        health = httpx.get(f"{node.url}/health")
+        assert (health.status_code, {each["kind"] for each in health.json()["attention"]}) == (200, {"held"})
+        assert run("status", "--check").returncode == 1
+        assert numbers.call_sync() == [1]
+        refused = httpx.post(f"{node.url}/commands/add", json={"number": 2})
+        assert (refused.status_code, "its archive would lack this write" in refused.text) == (503, True)
+        assert all("held copy" in " ".join(run(*each).stderr.split()) for each in (backup, mirror))
+        assert files() == archived
+        assert asked(node, "resume") == [{"was_held": True}]
+        add.call_sync(2)
+        assert run(*mirror).returncode == 0
+        assert "is kept as" in run(*backup).stdout
+        assert "is kept as" not in run(*backup).stdout
+    assert "This data was replaced" in ropewalk(*serve, "--engine", f"sqlite:{tmp_path}/data", "--port", "0").stderr

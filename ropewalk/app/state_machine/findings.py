@@ -93,11 +93,11 @@ def unknown_job_findings(code: Registry, node: "Node") -> Iterator[Finding]:
 def hold_finding(state: AppState) -> Finding:
     """Return the finding for a partition whose timers are held."""
     return Finding(
-        "paused",
+        "timers",
         state.place.log_name,
         f"The enqueued commands and the expiry of {state.place.log_name} are held.",
-        "It was restored with --hold-timers.",
-        "Run `ropewalk job resume-timers`.",
+        "It was restored.",
+        "Run `ropewalk resume`.",
         state.held_ns,
     )
 

@@ -264,13 +264,13 @@ def split(client: CommandClient, *, name: str, as_json: bool) -> None:
 @job.command("resume-timers")
 @with_client
 def resume_timers(client: CommandClient, *, as_json: bool) -> None:
-    """End the hold of `restore --hold-timers`.
+    """End the hold on restored data, as `ropewalk resume` does.
 
     Overdue commands run, and rows expire. Paused queues stay paused.
     """
-    row = client.post("/timers/resume", {}, json_with(app=str, were_held=bool))
-    outcome = "are resumed" if row["were_held"] else "were not held"
-    print_result(row, f"The timers of {row['app']} {outcome}.", as_json=as_json)
+    was_held = client.post("/cluster/resume", {}, json_with(was_held=bool))["was_held"]
+    outcome = "The data is resumed." if was_held else "The data was not held."
+    print_result({"were_held": was_held}, outcome, as_json=as_json)
 
 
 @schedule.command("list")
@@ -315,6 +315,16 @@ def _add_switch(group: Group, verb: str, help_: str) -> None:
     def switch(client: CommandClient, *, name: str, as_json: bool) -> None:
         row = client.post_once(f"{path}/{verb}", {"name": name}, shape, if_unknown=_IF_UNKNOWN)
         print_result(row, f"The {noun} {name} is {verb}d.", as_json=as_json)
+        if verb == "resume":
+            _warn_of_hold(client)
+
+
+def _warn_of_hold(client: CommandClient) -> None:
+    with suppress(click.ClickException):
+        if any(
+            each["kind"] == "held" for each in client.health(json_with(attention=[json_with(kind=str)]))["attention"]
+        ):
+            say("The data is still held, so nothing runs until `ropewalk resume`.", err=True)
 
 
 _add_switch(job, "pause", "Start no more jobs of a queue. Running ones go on.")

@@ -1,14 +1,19 @@
 """`ropewalk backup FILE`: writes all data of a running service to one file.
 
-Promise:    the file under the target name is always a complete backup, whichever process is killed and when.
+Promise:    the file under the target name is always a complete backup, whichever process is killed and when. A
+            backup is overwritten only by one of the same data.
 Checked by: tests/cli/test_backup.py
 """
 
+import shutil
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
+from datetime import UTC, datetime
+from functools import partial
+from itertools import count
 from pathlib import Path
-from typing import IO
+from typing import IO, cast
 
 import click
 import msgspec
@@ -19,13 +24,17 @@ from ropewalk.cli_toolkit.client import NotDone, client_options, open_command_cl
 from ropewalk.cli_toolkit.tables import moment
 from ropewalk.cli_toolkit.terminal import error_console
 from ropewalk.errors import Damaged, Rejected, reason_of, sentence
+from ropewalk.host.folders import sync_path
 from ropewalk.net.urls import without_password
 from ropewalk.runtime.operations import BYTES
-from ropewalk.storage.backup_format import MAGIC, Content, Head, Part, read_frames
+from ropewalk.storage.backup_format import MAGIC, PIECE_BYTES, Content, Head, Part, read_frames
 
 
 class BackedUp(msgspec.Struct, frozen=True):
-    """The output of `--json`: the file, its size, the backup's time, and each service's partition count."""
+    """The output of `--json`: the file, its size, the backup's time, and each service's partition count.
+
+    `kept` is the new name of the earlier backup, if that was not replaced.
+    """
 
     file: str
     size_bytes: int
@@ -33,6 +42,7 @@ class BackedUp(msgspec.Struct, frozen=True):
     services: dict[str, int]
     blobs: int
     omitted: tuple[str, ...]
+    kept: str | None = None
 
 
 @click.command()
@@ -42,8 +52,8 @@ def backup(*, file: Path, url: str, as_json: bool) -> None:
     """Write all data of a running service to FILE.
 
     The service continues meanwhile. FILE shows one moment, for the service and all others on its port. An earlier
-    backup in FILE is replaced only when the new one is complete, and another kind of file never. Anyone who can read
-    FILE can read all data.
+    backup of the same data in FILE is replaced when the new one is complete. A backup of other data, or another kind
+    of file, is never replaced. Anyone who can read FILE can read all data.
     """
     if _is_other_file(file):
         raise click.ClickException(f"{file} exists, and is not a Ropewalk backup. Choose another name, or delete it.")
@@ -58,6 +68,8 @@ def backup(*, file: Path, url: str, as_json: bool) -> None:
         f"{done.file} has {told(done.services, done.blobs)} as of {moment(done.time_ns)}: {done.size_bytes:,} bytes."
     )
     words += "".join(f"\nIt does not have {each}. Save that separately." for each in done.omitted)
+    if done.kept:
+        words += f"\nThe earlier backup may have other data, and is kept as {done.kept}."
     print_result(done, words, as_json=as_json)
 
 
@@ -103,7 +115,46 @@ def _write(file: Path, pieces: Iterator[bytes], *, url: str, quiet: bool) -> Bac
     with atomic_write_to(file) as beside:
         head = read_whole(_kept(pieces, beside), where=f"the backup from {without_password(url)}", quiet=quiet)
         size = beside.tell()
-    return BackedUp(str(file), size, head.time_ns, services_in(head), head.blobs, head.omitted)
+        kept = _protect_earlier(file, head)
+    return BackedUp(str(file), size, head.time_ns, services_in(head), head.blobs, head.omitted, kept)
+
+
+def _protect_earlier(file: Path, new: Head) -> str | None:
+    """Raise ClickException if a file has a backup of other data. If it may have, keep it, and return its new name."""
+    if not file.is_file() or file.stat().st_size <= len(MAGIC):
+        return None
+    try:
+        with file.open("rb") as stream:
+            old = cast(Head, next(read_frames(iter(partial(stream.read, PIECE_BYTES), b""), where=str(file))))
+    except (Damaged, Rejected):
+        return _keep(file, file.stat().st_mtime_ns)
+    pairs = [(each, new.identities[name]) for name, each in old.identities.items() if name in new.identities]
+    is_same_branch = bool(pairs) and all(before == now for before, now in pairs)
+    if services_in(old).keys().isdisjoint(services_in(new)) or any(before.id != now.id for before, now in pairs):
+        reason = "this server has other data. If it has started empty, check its engine and working directory."
+    elif new.is_held and not is_same_branch:
+        reason = "this server has a held copy. If that replaces the original, run `ropewalk resume` first."
+    elif is_same_branch and services_in(old).keys() <= services_in(new).keys():
+        return None
+    else:
+        return _keep(file, old.time_ns)
+    raise click.ClickException(
+        f"{file} was not replaced. It has {old.service} as of {moment(old.time_ns)}, but {reason} To back up this "
+        "data, choose another name, or delete the file."
+    )
+
+
+def _keep(file: Path, time_ns: int) -> str:
+    """Give a file a second name, which has its time."""
+    stamp = f"{datetime.fromtimestamp(time_ns // 10**9, UTC):%Y%m%dT%H%M%SZ}"
+    names = (file.with_name(f"{file.name}.{stamp}{f'-{number}' if number else ''}") for number in count())
+    kept = next(each for each in names if not each.exists())
+    try:
+        kept.hardlink_to(file)
+    except OSError:
+        shutil.copy2(file, kept)
+        sync_path(kept)
+    return str(kept)
 
 
 def _kept(pieces: Iterator[bytes], file: IO[bytes]) -> Iterator[bytes]:

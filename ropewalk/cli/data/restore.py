@@ -24,7 +24,6 @@ from ropewalk.cli.data.restored_work import (
     PendingWork,
     hold_app_timers,
     mark_restored_apps,
-    note_app_timers,
     pending_work,
 )
 from ropewalk.cli.launch.nodes import FOLDER, NODES_MAX, engine_in
@@ -35,22 +34,18 @@ from ropewalk.console.backup import restore_console
 from ropewalk.core.codec import checksum
 from ropewalk.core.limits import PARTITIONS_MAX
 from ropewalk.errors import RopewalkError, reason_of, sentence
+from ropewalk.host.system import now_ns
 from ropewalk.net.urls import without_password
 from ropewalk.runtime.archive.layout import format_time
 from ropewalk.runtime.archive.recovery import plan_recovery
-from ropewalk.runtime.archive.replacement import (
-    Replacement,
-    new_replacement,
-    read_replacement,
-    store_claim,
-    write_replacement,
-)
+from ropewalk.runtime.archive.replacement import Replacement, new_replacement, read_replacement, write_replacement
 from ropewalk.runtime.restore import read_backup, restore_divided
 from ropewalk.runtime.restore import restore as restore_whole
 from ropewalk.runtime.service import Service
 from ropewalk.storage.backup_format import Frame, Head, Records
 from ropewalk.storage.buckets import Bucket, FolderBucket, open_bucket
 from ropewalk.storage.engine import Engine
+from ropewalk.storage.identity import Hold, new_id, register_of, update_record
 from ropewalk.storage.postgresql.instances import held_instance
 from ropewalk.storage.urls import folder_of, open_engine
 
@@ -59,7 +54,10 @@ _SQLITE: Final = "sqlite:"
 
 
 class Restored(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The output of `--json`: the engine, the backup's time, and each restored service's partition count."""
+    """The output of `--json`: the engine, the backup's time, and each restored service's partition count.
+
+    Data that is `held` does no background work until `ropewalk resume`.
+    """
 
     engine: str
     time_ns: int
@@ -69,6 +67,7 @@ class Restored(msgspec.Struct, frozen=True, omit_defaults=True):
     pending: PendingWork | None = None
     timeline: int | None = None
     replaces: bool = False
+    held: bool = False
 
 
 class _Source(NamedTuple):
@@ -133,16 +132,16 @@ def _as_source(context: click.Context, parameter: click.Parameter, text: str) ->
 @click.option(
     "--timeline", type=click.IntRange(1), help="From an archive: the timeline, if several have that moment."
 )
-@click.option("--paused", is_flag=True, help="Pause all job queues and disable all webhooks in the restored data.")
 @click.option(
-    "--hold-timers",
+    "--paused",
     is_flag=True,
-    help="As --paused, and also hold the enqueued commands, expiry and workflow timeouts of apps.",
+    help="Also pause each job queue and disable each webhook, to resume them one by one.",
 )
+@click.option("--hold-timers", is_flag=True, help="As --paused, and hold the data even with --replaces.")
 @click.option(
     "--replaces",
     is_flag=True,
-    help="From an archive: take the original's place. Its nodes exit, and no longer start with this archive.",
+    help="From an archive: resume at once. The original's nodes exit, and no longer start with this archive.",
 )
 @key_option
 @click.option("--json", "as_json", is_flag=True, help="Print JSON, one object.")
@@ -154,7 +153,8 @@ def restore(
     """Put the data of a backup or an archive into an empty engine.
 
     FILE is a backup, or an archive's folder or s3://BUCKET/PREFIX. All that is needed is checked first, so damage
-    changes nothing. An interrupted download resumes. The service can then start on the engine.
+    changes nothing. An interrupted download resumes. The service can then start on the engine. It takes calls, but
+    does no background work until `ropewalk resume`.
 
     With --partitions the service gets more partitions. That needs its program: MODULE:SERVICE, `commerce`,
     `coordination`, `logistics` or `payments`.
@@ -173,6 +173,8 @@ def restore(
         raise click.UsageError("A backup file has one moment. --at and --timeline need an archive.")
     if is_file and replaces:
         raise click.UsageError("--replaces tells the original through its archive. Restore from that archive.")
+    paused = paused or hold_timers
+    hold = Hold("restored", now_ns(), takes_writes=paused) if hold_timers or not replaces else None
     try:
         with asyncio.Runner() as runner, ExitStack() as cleanup:
             if is_file:
@@ -181,7 +183,7 @@ def restore(
                 spool = cleanup.enter_context(TemporaryFile(prefix="ropewalk-restore-"))
                 source = runner.run(_verified_archive(file, access, at_ns, timeline, spool, quiet=as_json))
             if replaces:
-                source = source._replace(replacement=new_replacement())
+                source = source._replace(replacement=new_replacement(new_id()))
             found = None
             if service is not None and partitions is not None:
                 found = to_divide(service, held=services_in(source.head), partitions=partitions)
@@ -198,8 +200,8 @@ def restore(
                         found,
                         partitions,
                         advance,
-                        paused=paused or hold_timers,
-                        holds_timers=hold_timers,
+                        paused=paused,
+                        hold=hold,
                         replaced_archive=open_bucket(file) if replaces else None,
                     )
                 )
@@ -218,6 +220,7 @@ def restore(
         work if any(work.lines()) else None,
         source.timeline,
         replaces,
+        hold is not None,
     )
     if as_json:
         say(msgspec.json.encode(restored))
@@ -261,7 +264,7 @@ async def _restore(
     advance: Callable[[int], None],
     *,
     paused: bool,
-    holds_timers: bool,
+    hold: Hold | None,
     replaced_archive: Bucket | None,
 ) -> tuple[Head, PendingWork]:
     """Restore into the engine at `url`, or without one into the first node of a local cluster.
@@ -269,6 +272,7 @@ async def _restore(
     The `replaced_archive` is marked last, so a failed restore leaves the original running.
     On failure, anything newly created in the data folder is removed.
     """
+    prepare = partial(_prepare, hold, source.replacement)
     async with AsyncExitStack() as running:
         undo = running.enter_context(ExitStack())
         if url is None or url.startswith(_SQLITE):
@@ -286,7 +290,7 @@ async def _restore(
                         frames,
                         engine,
                         on_part=lambda _: advance(1),
-                        prepare=_prepare,
+                        prepare=prepare,
                         folder=folder_of(url),
                         on_blob=partial(advance, 1),
                     )
@@ -301,20 +305,17 @@ async def _restore(
                         settle=program.settle,
                         folder=folder_of(url),
                         on_blob=partial(advance, 1),
-                        prepare=_prepare,
+                        prepare=prepare,
                     )
         finally:
             await engine.close()
         engine = open_engine(url)
         try:
-            work = await pending_work(engine, done, pauses=paused)
+            # An engine that can't store the hold still has its queues paused.
+            work = await pending_work(engine, done, pauses=paused or (bool(hold) and register_of(engine) is None))
             await mark_restored_apps(engine, done, work)
-            if holds_timers:
-                await hold_app_timers(engine, done, work)
-            else:
-                await note_app_timers(engine, done, work)
-            if source.replacement is not None:
-                await store_claim(engine, source.replacement)
+            if hold is not None:
+                await hold_app_timers(engine, done)
         finally:
             await engine.close()
         undo.pop_all()
@@ -333,7 +334,10 @@ async def _mark_archive(bucket: Bucket, replacement: Replacement) -> None:
         ) from error
 
 
-async def _prepare(engine: Engine, head: Head) -> None:
+async def _prepare(hold: Hold | None, replacement: Replacement | None, engine: Engine, head: Head) -> None:
+    if (register := register_of(engine)) is not None:
+        change = partial(msgspec.structs.replace, hold=hold, claims=(replacement.id,) if replacement else ())
+        await update_record(register, lambda record: record.changing(services_in(head), change))
     await restore_keys(engine, head)
     await restore_console(engine, head)
 
@@ -358,6 +362,9 @@ def _show(restored: Restored, service: Service | None, *, name: str, nodes: int 
     say(f"{restored.engine} has {told(restored.services, restored.blobs)} as of {time}.")
     if restored.replaces:
         say("It replaces the original, whose nodes exit once they reach the archive.")
+    if restored.held:
+        say("It is held: it takes calls, but runs no jobs, timers or webhooks, and has no archive, link or mirror.")
+        say("If it replaces the original, start it, resend the lost calls, and run `ropewalk resume`.")
     for line in restored.pending.lines() if restored.pending else ():
         say(line)
     for each in restored.omitted:

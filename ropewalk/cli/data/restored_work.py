@@ -9,7 +9,7 @@ import os
 import shlex
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from typing import cast
+from typing import Final, cast
 
 import msgspec
 
@@ -33,10 +33,11 @@ from ropewalk.core.machine import NO_ID, Request
 from ropewalk.core.mailbox import Delivery, Evaluated
 from ropewalk.core.partition import Partition
 from ropewalk.core.partitioning import PartitionId, log_name
-from ropewalk.errors import Rejected, RopewalkError
+from ropewalk.errors import RopewalkError
 from ropewalk.events.kafka.topic import LABEL_PREFIX
 from ropewalk.events.webhooks.messages import ListEndpoints, State, SwitchEndpoint
 from ropewalk.events.webhooks.service import endpoint_service
+from ropewalk.host.retry_loops import retry
 from ropewalk.host.system import new_writer
 from ropewalk.runtime.partition.local import lead
 from ropewalk.runtime.partition.recovery import recover, shape_of
@@ -44,6 +45,11 @@ from ropewalk.runtime.partition.writer import Identity
 from ropewalk.runtime.service import Service
 from ropewalk.storage.backup_format import Head
 from ropewalk.storage.engine import Engine, Storage
+
+_APPEND_S: Final = 15.0
+"""How long a failed append is retried. The engine's servers may have to elect a leader."""
+
+_APPEND_AGAIN_S: Final = 0.2
 
 
 class PendingJobs(msgspec.Struct, frozen=True):
@@ -94,12 +100,10 @@ class PendingWork(msgspec.Struct):
     jobs: list[PendingJobs] = []
     webhooks: list[PendingWebhooks] = []
     unknown: list[str] = []
-    held_timers: list[str] = []
     workflows: list[PendingRuns] = []
     schedules: list[ActiveSchedule] = []
     stopped_commands: list[str] = []
     mirrored: list[str] = []
-    running_timers: list[str] = []
     kafka_sinks: list[ActiveSink] = []
 
     def lines(self) -> Iterator[str]:
@@ -112,12 +116,6 @@ class PendingWork(msgspec.Struct):
         for app in self.mirrored:
             yield f"A node leaves an existing mirror of {app} unchanged. If this data replaces the original, run:"
             yield f"    ropewalk mirror --once --replace --to DATABASE{app_option(app)}"
-        for app in self.held_timers:
-            yield f"The timers, received events and expiry of {app} are held. To resume them, run with its --url:"
-            yield f"    ropewalk job resume-timers{app_option(app)}"
-        for app in self.running_timers:
-            yield f"Overdue timers, waits and expiry of {app} fire at its start, before lost calls can be resent."
-            yield "To prevent that, restore again with --hold-timers. --paused is not enough."
         if self.workflows:
             yield "These runs were unfinished. When they continue, they repeat any steps taken after that time:"
         for runs in self.workflows:
@@ -139,7 +137,7 @@ class PendingWork(msgspec.Struct):
         yield (
             "These are paused. Their work may have been done after that time. Check it, then resume them:"
             if self.paused
-            else "These run at the start, even if they ran after that time. --paused prevents that."
+            else "These run once the data is resumed, even if they ran after that time. --paused prevents that."
         )
         for each in jobs:
             counts = f"{each.running:,} running, {each.waiting:,} waiting, {each.delayed:,} delayed"
@@ -190,34 +188,17 @@ async def pending_work(engine: Engine, head: Head, *, pauses: bool) -> PendingWo
     return work
 
 
-async def note_app_timers(engine: Engine, head: Head, work: PendingWork) -> None:
-    """Note the apps in a just-restored engine that have unfinished runs or enqueued commands."""
+async def hold_app_timers(engine: Engine, head: Head) -> None:
+    """Stop the expiry and the timeouts of the apps in a just-restored engine, which the logs decide by themselves."""
     apps = await apps_in(head, engine)
-    with_timers = {each.service for each in work.workflows}
-    for at in head.partitions.values():
-        if at.service in apps and at.service not in with_timers and at.reached.position != START:
-            partition = await recovered_partition(engine, PartitionId(at.service, at.partition, at.partitions))
-            if cast(AppState, partition.machine).queue_head:
-                with_timers.add(at.service)
-    work.running_timers = [app for app in apps if app in with_timers]
-
-
-async def hold_app_timers(engine: Engine, head: Head, work: PendingWork) -> None:
-    """Hold the timers of all apps in a just-restored engine, and note that. Raises Rejected if it has no app."""
-    apps = work.held_timers = await apps_in(head, engine)
-    if not apps:
-        raise Rejected("--hold-timers holds only the timers of apps, and this data has none. Use --paused.")
-    others = {at.service for at in head.partitions.values()}
     for app in apps:
-        journal = journal_service(app, {}, defers_timeouts=True)
-        others -= {app, journal.name, queue_service(app).name, endpoint_service(app).name}
         if journal_log(app) in head.partitions:
+            journal = journal_service(app, {}, defers_timeouts=True)
             await _write(journal, await engine.open(journal.name, 0), [HoldTimeouts(is_held=True)])
     for at in head.partitions.values():
         # A new partition without records gets the hold from its parent.
         if at.service in apps and at.reached.position != START:
             await _hold(engine, PartitionId(at.service, at.partition, at.partitions), head.time_ns)
-    work.unknown += [f"The timers of {name} are not held, because it is not an app." for name in sorted(others)]
 
 
 async def mark_restored_apps(engine: Engine, head: Head, work: PendingWork) -> None:
@@ -273,7 +254,14 @@ async def _append(engine: Engine, place: PartitionId, partition: Partition, resu
     record = Record(
         Kind.BATCH, machine.version, partition.term, partition.time_ns, partition.head, new_writer(), [], notes
     )
-    await (await engine.open(place.service, place.partition)).log.append(encode_record(record)[0])
+    log = (await engine.open(place.service, place.partition)).log
+
+    async def append() -> None:
+        # A replicated log takes no record from a handle that has not read to its end. The chain skips a duplicate.
+        await log.read(after=partition.head.position, limit=1)
+        await log.append(encode_record(record)[0])
+
+    await retry(append, pause_s=_APPEND_AGAIN_S, within_s=_APPEND_S)
 
 
 async def _jobs(owner: str, engine: Engine, time_ns: int, *, pauses: bool) -> list[PendingJobs]:

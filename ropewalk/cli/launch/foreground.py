@@ -63,6 +63,8 @@ CONSOLE: Final = CONSOLE_VARIABLE
 
 PAGES: Final = ("docs", "health", "metrics")
 
+HELD: Final = ". It is HELD: no background work runs until `ropewalk resume`."
+
 _OTEL_ATTRIBUTES: Final = "OTEL_RESOURCE_ATTRIBUTES"
 
 _ROUTER_GC_OBJECTS: Final = 10_000
@@ -135,7 +137,7 @@ class Started(msgspec.Struct, frozen=True, omit_defaults=True):
     """The object that `--json` prints when a service is ready.
 
     `beside` maps the names of its extra listeners, if any, to their addresses. `console` is the console's address, if
-    the node has one, and `console_link` opens it without a login.
+    the node has one, and `console_link` opens it without a login. `held` is true if the data does no background work.
     """
 
     event: str
@@ -146,6 +148,7 @@ class Started(msgspec.Struct, frozen=True, omit_defaults=True):
     beside: Mapping[str, str] = {}
     console: str = ""
     console_link: str = ""
+    held: bool = False
 
 
 ExtraListener = Callable[[ServiceHandle], AbstractAsyncContextManager[str]]
@@ -395,8 +398,9 @@ async def _serving(
         urls = {name: f"{url}/{name}" if len(nodes) > 1 else url for name in nodes}
         address, shown = f"{place.public_url or url}{ROOT}" if console else "", without_password(place.engine)
         link = console_link(address, own_key()) if address and not place.access else address
+        is_held = first.cluster.hold.is_held
         started = [
-            Started("started", name, urls[name], shown, len(node.partitions), ports, address, link)
+            Started("started", name, urls[name], shown, len(node.partitions), ports, address, link, is_held)
             for name, node in nodes.items()
         ]
         yield url, started
@@ -464,7 +468,8 @@ def _announce(started: Sequence[Started], url: str, *, data: Callable[[str], str
     console = open_console()
     for each in started:
         where = (each.url, "cyan"), f", data in {each.engine}{data(each.service)}"
-        console.print(Text.assemble((each.service, "bold"), " is up on ", *where))
+        hold = (HELD if each.held else "", "bold yellow")
+        console.print(Text.assemble((each.service, "bold"), " is up on ", *where, hold), soft_wrap=each.held or None)
     for address in (started[0].console_link, *(f"{url}/{page}" for page in PAGES)):
         if address:
             console.print(f"  {address}", soft_wrap=True)

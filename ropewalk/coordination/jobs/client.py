@@ -155,11 +155,11 @@ async def may_be_paused(node: ServiceHandle, queue: str) -> bool:
 
 
 def check_poll(node: ServiceHandle, poll: Poll) -> None:
-    """Raise Problem if a worker is too old, and NotAccepted if the node serves a copy of the data."""
+    """Raise Problem if a worker is too old, and NotAccepted if the data is held."""
     if 0 < poll.reads < _FORM_OF_09:
         check_worker_release(EARLY_RELEASE)
-    if isinstance(node, Node) and node.cluster.is_copy:
-        raise NotAccepted("This node runs with --copy, so it gives no jobs to workers.", retry_after_s=5.0)
+    if isinstance(node, Node) and node.cluster.hold.is_held:
+        raise NotAccepted("This data is held, so it gives no jobs to workers. See /health.", retry_after_s=5.0)
 
 
 async def _poll(node: ServiceHandle, poll: Poll, terms: CallOptions) -> Polled:

@@ -7,6 +7,7 @@
     POST /cluster/drain {"node": "host-a"}                     it hands over all that it leads
     POST /cluster/drain {"node": "host-a", "empty": true}      it also begins to give up its replicas
     POST /cluster/rewind {}                                    sets time that is ahead back to the clock
+    POST /cluster/resume {}                                    ends the hold on restored or copied data
     GET  /cluster/replicas                                     {"equal": true, "partitions": […]}
     GET  /cluster/risks                                        {"risks": [{"id": "no_archive", …}, …], "nodes": […]}
 
@@ -93,6 +94,12 @@ class Rewound(msgspec.Struct, frozen=True):
     partitions: Sequence[Ahead]
 
 
+class Resumed(msgspec.Struct, frozen=True):
+    """Whether the data was held. Its background work now runs."""
+
+    was_held: bool
+
+
 class Replicas(msgspec.Struct, frozen=True):
     """The state of each partition's replicas, and whether all are `equal`."""
 
@@ -126,6 +133,10 @@ async def _rewind(node: Node, body: Rewind, _: CallOptions) -> Rewound:
     return Rewound(await rewind(node.cluster, dry_run=body.dry_run))
 
 
+async def _resume(node: Node, _: NoFields, __: CallOptions) -> Resumed:
+    return Resumed(await node.cluster.hold.resume())
+
+
 async def _verify(node: Node, _: NoFields, __: CallOptions) -> Replicas:
     partitions = await node.cluster.verify()
     return Replicas(all(each.is_equal for each in partitions), partitions)
@@ -153,6 +164,14 @@ REWIND: Final = _ROUTER.endpoint(
     "Set the services' time back to the clock, after a wrong clock has left it ahead",
     handler=_rewind,
     method="POST",
+)
+# It can make the original's nodes exit.
+RESUME: Final = _ROUTER.endpoint(
+    "/cluster/resume",
+    "Let restored or copied data take the original's place, and run its background work",
+    handler=_resume,
+    method="POST",
+    needs="admin",
 )
 GET_REPLICAS: Final = _ROUTER.endpoint(
     "/cluster/replicas", "Compare the state of all replicas at the same record", handler=_verify, needs="operate"

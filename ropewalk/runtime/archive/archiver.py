@@ -8,7 +8,7 @@ The process that leads the first partition writes. It takes a cut twice a second
 The other processes ask it how far it is, and all hold their logs from there.
 
 Promise:    no failure of the archive stops a running node, or the restart of one whose archive has worked.
-            Only a `replacement` does.
+            Only a `replacement` does. Held data writes nothing to the archive.
 Checked by: tests/runtime/archive/test_archive.py, tests/cli/test_archive.py, tests/soak/archives.py
 """
 
@@ -18,6 +18,7 @@ import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Mapping
 from contextlib import aclosing, asynccontextmanager, suppress
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
 from typing import Final, NoReturn, cast
 
@@ -35,7 +36,14 @@ from ropewalk.runtime.archive.log_hold import ArchiveHold
 from ropewalk.runtime.archive.other_writers import OtherWriters, replacement_warning
 from ropewalk.runtime.archive.probes import check_deletion, try_operations
 from ropewalk.runtime.archive.pruning import prune
-from ropewalk.runtime.archive.replacement import Replaced, Replacement, check_claim, read_replacement
+from ropewalk.runtime.archive.replacement import (
+    Replaced,
+    Replacement,
+    check_claim,
+    new_replacement,
+    read_replacement,
+    write_replacement,
+)
 from ropewalk.runtime.archive.store import ArchiveStore
 from ropewalk.runtime.archive.timeline_writer import TimelineWriter
 from ropewalk.runtime.backup import CannotResume, complete_cut, open_backup, open_step
@@ -45,6 +53,7 @@ from ropewalk.runtime.placed_partition import PlacedPartition
 from ropewalk.storage.backup_format import Records
 from ropewalk.storage.buckets import Bucket, BucketUnusable, open_bucket
 from ropewalk.storage.engine import Engine
+from ropewalk.storage.identity import RECORD_FILE, ServiceRecord, identify, register_of, update_record
 
 LOG = logging.getLogger("ropewalk")
 
@@ -57,7 +66,8 @@ _LAG: Final = Gauge(
 
 _TOPIC: Final = "archive"
 _MARKER: Final = ".archived"
-"""A file in the data folder with the place of the archive that has worked."""
+"""The file in which 0.9.0 noted the place of the archive that has worked."""
+_FAILURES: Final = (NotAccepted, OutcomeUnknown, TimeoutError, BucketUnusable)
 _RETRY_S: Final = 1.0
 _POLL_S: Final = 0.02
 _BASE_RETRY_MAX_S: Final = 60.0
@@ -91,28 +101,63 @@ class Archiver:
         self.bucket: Bucket = open_bucket(os.fspath(where))
         self.keep_ns, self.data_key = int(keep.total_seconds()) * 10**9, data_key
         self.hold = ArchiveHold()
-        self._marker: Path | None = None
-        self._is_marked = False
-        self._was_reached = False
-        """True if the archive has answered `check`. Otherwise a start doesn't wait for it once more."""
+        self.has_worked = False
+        """True if this archive is known to have had the node's data."""
+        self._is_noted = False
+        self._services: Collection[str] = ()
+        self._folder: Path | None = None
+        self._failure: Exception | None = None
+        """Why the archive has not answered `check`. A start then doesn't wait for it once more."""
         self._passed: Replacement | None = None
         """The archive's mark, once the data is known to have its claim."""
 
-    async def check(self, services: Collection[str], folder: Path | None = None) -> None:
-        """Raise Rejected for another owner's archive, or one that can't work. `folder` is the engine's local one."""
-        self._marker = folder and folder / _MARKER
-        async with self._starting():
-            if (store := await ArchiveStore.open(self.bucket, self.data_key)) is None:
-                await try_operations(self.bucket)
-            else:
-                _check_owner(store, dict.fromkeys(services, ""))
-            self._was_reached = True
+    async def check(self, services: Collection[str], folder: Path | None = None, *, is_shared: bool = False) -> None:
+        """Raise Rejected for another owner's archive, or one that new data can't use. `folder` is the engine's."""
+        self._services, self._folder = services, folder
+        try:
+            async with asyncio.timeout(limits.ARCHIVE_WAIT_MAX_S):
+                if (store := await ArchiveStore.open(self.bucket, self.data_key)) is None:
+                    await try_operations(self.bucket)
+                else:
+                    _check_owner(store, dict.fromkeys(services, ""), {})
+        except _FAILURES as error:
+            self._failure = error
+            if not (is_shared or self._has_marker() or (folder and (folder / RECORD_FILE).exists())):
+                self._check_has_worked(error)
 
     async def check_start(self, engine: Engine) -> None:
-        """Raise Replaced before a node opens, if the archive answers and has disowned the engine's data."""
-        if self._was_reached:
+        """Raise Rejected before a node opens, if the archive has disowned its data, or fails and has never had it."""
+        records = await self._read_records(engine)
+        if self._failure is not None:
+            self._check_has_worked(self._failure)
+        elif not any(each.hold or each.is_resuming for each in records):
             async with self._starting():
                 await self.check_not_replaced(engine)
+
+    async def _read_records(self, engine: Engine) -> list[ServiceRecord]:
+        register = register_of(engine)
+        records = [] if register is None else (await identify(register, ())).of(self._services)
+        self._is_noted = any(each.archived_to == self.bucket.where for each in records)
+        is_original = not any(each.identity.branch for each in records)
+        self.has_worked = self._is_noted or (is_original and self._has_marker())
+        return records
+
+    def _has_marker(self) -> bool:
+        with suppress(OSError):
+            return self._folder is not None and (self._folder / _MARKER).read_bytes() == os.fsencode(
+                self.bucket.where
+            )
+        return False
+
+    def _check_has_worked(self, error: Exception) -> None:
+        if self.has_worked:
+            return
+        if isinstance(error, BucketUnusable):
+            raise error
+        raise Rejected(
+            f"The archive {self.bucket.where} can't be reached, and has never had this data. "
+            f"{sentence(str(error) or 'It does not answer')} Correct its place, or start without --archive."
+        ) from error
 
     async def check_not_replaced(self, engine: Engine) -> None:
         """Raise Replaced if a restore has taken the place of the engine's data."""
@@ -129,23 +174,26 @@ class Archiver:
                 async with asyncio.timeout(limits.ARCHIVE_WAIT_MAX_S):
                     yield
         except BucketUnusable:
-            if not self.has_worked():
+            if not self.has_worked:
                 raise
 
-    def has_worked(self) -> bool:
-        """Return True if this data folder has been archived to this place."""
-        with suppress(OSError):
-            return self._marker is not None and self._marker.read_bytes() == os.fsencode(self.bucket.where)
-        return False
+    async def note_success(self, engine: Engine) -> None:
+        """Store for later starts, also of other nodes, that this archive has had the data."""
+        self.has_worked = True
+        if not self._is_noted and (register := register_of(engine)) is not None:
+            change = partial(msgspec.structs.replace, archived_to=self.bucket.where)
+            with suppress(RopewalkError):
+                await update_record(register, lambda record: record.changing(self._services, change))
+                self._is_noted = True
 
-    def note_success(self) -> None:
-        """Remember for later starts that this archive has had the node's data."""
-        if self._marker is not None and not self._is_marked:
-            with suppress(OSError):
-                if not self.has_worked():
-                    self._marker.touch(0o600)
-                    self._marker.write_bytes(os.fsencode(self.bucket.where))
-                self._is_marked = True
+    def check_outlasts(self, instance_folder: Path) -> None:
+        """Raise Rejected if the archive would be a new folder on the disk of an ephemeral instance."""
+        folder: Path | None = getattr(self.bucket, "folder", None)
+        if folder is not None and not folder.exists() and _device_of(folder) == _device_of(instance_folder):
+            raise Rejected(
+                f"The archive in {self.bucket.where} would vanish with this ephemeral instance. Use "
+                "s3://BUCKET/PREFIX, or an existing folder on a volume that all instances share."
+            )
 
     @asynccontextmanager
     async def running(
@@ -156,14 +204,15 @@ class Archiver:
         If a restore replaces the data meanwhile, archiving fails from then on, and calls `on_replaced`.
         """
         self.hold.folder = getattr(engine, "folder", None)
-        if getattr(engine, "is_ephemeral", False) and not self.bucket.where.startswith("s3://"):
-            LOG.warning(
-                "The archive in %s vanishes with this ephemeral instance, unless all instances share that folder. "
-                "Use s3://BUCKET/PREFIX.",
-                self.bucket.where,
-            )
+        self._services = [*nodes]
+        await self._read_records(engine)
         archiving, node = Archiving(self, nodes, engine, on_replaced), next(iter(nodes.values()))
-        if archiving.leads:
+        hold = node.cluster.hold
+        hold.mark_archive = archiving.take_over
+        with suppress(TimeoutError):
+            async with asyncio.timeout(limits.ARCHIVE_WAIT_MAX_S):
+                await hold.advance()
+        if archiving.leads and not hold.is_held:
             async with self._starting():
                 await archiving.open_store()
         node.cluster.note(_TOPIC, archiving.report)
@@ -177,7 +226,8 @@ class Archiver:
                 try:
                     yield archiving
                 finally:
-                    await archiving.flush()
+                    if not hold.is_held:
+                        await archiving.flush()
         finally:
             with suppress(KeyError):
                 _LAG.remove(node.name)
@@ -195,6 +245,7 @@ class Archiving:
         self._now_s = asyncio.get_running_loop().time
         self._writer: TimelineWriter | None = None
         self._origins: dict[str, str] = {}
+        self._owners = {name: each.id for name, each in self._node.cluster.identities.items() if name in nodes}
         self._identity = b""
         self._pending: list[tuple[float, Moment]] = []
         """The cuts that are not archived yet, each with the loop's time before it was taken."""
@@ -263,17 +314,32 @@ class Archiving:
 
     async def open_store(self) -> ArchiveStore:
         """Open or create the archive. Raises Rejected if it has other data."""
-        self._origins = self._origins or {name: await _origin(node) for name, node in self._nodes.items()}
         if self._identity:
             # If somebody has emptied the place, the objects written since must not pass for a stranger's.
             await self._settings.bucket.put(IDENTITY, self._identity)
-        store = await ArchiveStore.create(self._settings.bucket, self._settings.data_key, self._origins)
-        _check_owner(store, self._origins)
-        self._identity = msgspec.json.encode(store.identity)
+        store = await ArchiveStore.create(self._settings.bucket, self._settings.data_key, await self._read_origins())
+        _check_owner(store, self._origins, self._owners)
+        identity = msgspec.structs.replace(store.identity, owners={**store.identity.owners, **self._owners})
+        self._identity = msgspec.json.encode(identity)
+        if identity != store.identity:
+            await store.bucket.put(IDENTITY, self._identity, replaces=True)
         return store
+
+    async def take_over(self, claim: str) -> None:
+        """Make the archive disown all data without a claim. Raises Rejected if it has other data."""
+        bucket = self._settings.bucket
+        if (store := await ArchiveStore.open(bucket, self._settings.data_key)) is not None:
+            _check_owner(store, await self._read_origins(), self._owners)
+            if (mark := await read_replacement(bucket)) is None or mark.id != claim:
+                await write_replacement(bucket, new_replacement(claim))
+
+    async def _read_origins(self) -> dict[str, str]:
+        self._origins = self._origins or {name: await _origin(node) for name, node in self._nodes.items()}
+        return self._origins
 
     async def run(self) -> NoReturn:
         """Write while this process leads, and otherwise follow the writer's progress."""
+        await self._node.cluster.hold.released.wait()
         while True:
             while not self.leads:
                 await self._attempt("progress", self._ask_writer)
@@ -295,6 +361,8 @@ class Archiving:
         while True:
             await self._has_advanced.wait()
             self._has_advanced.clear()
+            if self._progress.restorable:
+                await self._settings.note_success(self._engine)
             for node, hook in hooks:
                 for replica in node.local_replicas:
                     position = self._progress.restorable.get(replica.log_name, 0)
@@ -316,6 +384,8 @@ class Archiving:
                     await self._take_cut(is_needed=True)
                 while self.leads and self._restorable_s < began_s:
                     await asyncio.sleep(_POLL_S)
+                if self._progress.restorable:
+                    await self._settings.note_success(self._engine)
         except (TimeoutError, RopewalkError) as error:
             LOG.warning(
                 "The archive lacks the last %.0f s until a node runs again. %s", self.lag_s(), self._failure or error
@@ -345,8 +415,6 @@ class Archiving:
             kind = BucketUnusable if progress.is_unusable else NotAccepted
             self._failures = {"writer": kind(progress.failure)} if progress.failure else {}
             self._findings = dict(progress.findings)
-            if progress.positions:
-                self._settings.note_success()
 
     def _time_ns(self) -> int:
         """Return the time, rounded up to the microseconds in which users give it."""
@@ -381,7 +449,6 @@ class Archiving:
         if writer.base is not None:
             self._restorable_s = archived_s
             self._note_restorable(self._settings.hold.archived)
-            self._settings.note_success()
 
     async def _write_for_ever(self) -> NoReturn:
         while True:
@@ -398,7 +465,7 @@ class Archiving:
         )
         try:
             is_start = not self._settings.hold.archived
-            if is_start and (warning := await replacement_warning(writer, was_archived=self._settings.has_worked())):
+            if is_start and (warning := await replacement_warning(writer, was_archived=self._settings.has_worked)):
                 self._note("replaced", warning)
             async with background_tasks(self._maintain(writer), self._watch(writer)):
                 while True:
@@ -499,7 +566,11 @@ async def _origin(node: Node) -> str:
     return ""
 
 
-def _check_owner(store: ArchiveStore, origins: Mapping[str, str]) -> None:
+def _device_of(path: Path) -> int:
+    return next(each for each in (path.absolute(), *path.absolute().parents) if each.exists()).stat().st_dev
+
+
+def _check_owner(store: ArchiveStore, origins: Mapping[str, str], owners: Mapping[str, str]) -> None:
     known = store.identity.origins
     if known.keys().isdisjoint(origins):
         raise Rejected(
@@ -512,4 +583,11 @@ def _check_owner(store: ArchiveStore, origins: Mapping[str, str]) -> None:
                 f"{store.where} has other data of {name}: this node began empty{other_cause}. To get that data "
                 "back, run `ropewalk restore` into a new folder or namespace. To start over, archive to another "
                 "place."
+            )
+        # A common first record proves more: copies of data of 0.9.0 get different identities.
+        is_related = bool(origin) and known.get(name) == origin
+        if name in owners and store.identity.owners.get(name, owners[name]) != owners[name] and not is_related:
+            raise Rejected(
+                f"{store.where} has other data of {name}. To get that data back, run `ropewalk restore` into a new "
+                "folder or namespace. To go on with this data, archive to another place."
             )

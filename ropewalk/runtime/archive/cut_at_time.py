@@ -14,7 +14,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from ropewalk.core.chain import START, Head, Position, follow
-from ropewalk.core.codec import VERSION_MAX, Stored, decode_record
+from ropewalk.core.codec import VERSION_MAX, Kind, Stored, decode_record
 from ropewalk.core.consistent_cut import Reached, is_closed, known_logs
 from ropewalk.core.mailbox import Delivery, MailCounts, Receipt
 from ropewalk.runtime.archive.layout import Moment
@@ -47,6 +47,21 @@ def cut_at(time_ns: int, before: Moment, after: Moment, payloads: Mapping[str, I
     complete_ns = max(before.complete_ns, min(until_ns, after.complete_ns))
     until_ns = max(before.time_ns, until_ns)
     return Moment(until_ns, best, until_ns - complete_ns)
+
+
+def confirmed_ns(moment: Moment, later: Mapping[str, Iterable[bytes]]) -> int:
+    """Return the time before which a cut has all acknowledged writes, given each log's `later` records.
+
+    A stalled leader may have reported its position after a successor had begun. The cut is then complete only until
+    that successor's term.
+    """
+    complete_ns = moment.complete_ns
+    for log, payloads in later.items():
+        for time_ns, _, stored in _valid_records(log, moment.cut[log], payloads):
+            if time_ns >= complete_ns or stored.record.kind is Kind.TERM:
+                complete_ns = min(complete_ns, time_ns)
+                break
+    return complete_ns
 
 
 def _valid_records(log: str, start: Reached | None, payloads: Iterable[bytes]) -> Iterator[tuple[int, str, Stored]]:

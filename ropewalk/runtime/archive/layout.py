@@ -1,7 +1,7 @@
 """The archive's format: its objects, their names, and their encoding.
 
     ropewalk-archive.json                      `Identity`, in the clear
-    ropewalk-replaced.json                     the mark of `restore --replaces`, in the clear: see `replacement`
+    ropewalk-replaced.json                     the mark of `ropewalk resume`, in the clear: see `replacement`
     ropewalk-probe-RANDOM                      a test of the bucket, deleted at once
     timelines/T/steps/SHARD/N                  `Step`: the records since step N - 1, and the cuts among them
     timelines/T/bases/TIME-N                   `Base`: a checkpoint of all partitions, continued by step N
@@ -50,12 +50,14 @@ class Identity(msgspec.Struct, frozen=True):
     """The owner of an archive. `key` is a fingerprint of the data key, or empty without encryption.
 
     `origins` has each service's name, and the checksum of its very first record unless that was already trimmed.
+    `owners` has the id of each service's `DataIdentity`. 0.9.0 neither writes nor reads it.
     """
 
     format: int
     id: str
     key: str
     origins: Mapping[str, str]
+    owners: Mapping[str, str] = {}
 
 
 class File(msgspec.Struct, frozen=True, array_like=True):

@@ -18,16 +18,20 @@ from msgspec.structs import replace
 from ropewalk.core.chain import START
 from ropewalk.errors import Damaged, Rejected
 from ropewalk.host.system import now_ns
-from ropewalk.runtime.archive.cut_at_time import cut_at
+from ropewalk.runtime.archive.cut_at_time import confirmed_ns, cut_at
 from ropewalk.runtime.archive.layout import Base, BaseId, File, Moment, Run, files_of, format_time, moment_of
 from ropewalk.runtime.archive.limits import ARCHIVE_IDLE_STEP_S
 from ropewalk.runtime.archive.store import ArchiveStore, Timeline
 from ropewalk.runtime.archive.timeline_writer import CLOCK_JUMP_NS
 from ropewalk.storage.backup_format import Content, End, Frame, Part, Piece, Records
 from ropewalk.storage.buckets import Bucket
+from ropewalk.storage.identity import DataIdentity
 
 _ALIVE_NS: Final = 2 * ARCHIVE_IDLE_STEP_S * 10**9
 """How long after its last step a timeline's writer may still have run."""
+
+_CONFIRM_NS: Final = 10 * 10**9
+"""How far beyond the restored moment the steps are searched for a failover. A deposed leader notices sooner."""
 
 
 class _Extent(NamedTuple):
@@ -130,6 +134,7 @@ class Recovery:
         """The time before which it has all acknowledged writes. It has none from after the head's time."""
         self._base, self._spool = base, spool
         self._blobs = dict(base.blobs)
+        self._next_step = 0
         self._ends = {log: int(at.base) for log, at in base.head.partitions.items()}
         self._spooled: dict[str, list[tuple[int, int, int, int]]] = {}
         """For each run of a log: the positions before it and at its end, and its offset and size in the spool."""
@@ -138,13 +143,15 @@ class Recovery:
         """Read the steps up to a time, and verify the files."""
         await self._add(self._base.runs)
         moment = await self._read_steps(first, last, at_ns)
-        self.complete_ns = moment.complete_ns
+        self.complete_ns = await self._confirm(moment, last)
         bases = {log: at.base for log, at in self._base.head.partitions.items()}
         # Logs without a checkpoint come first: if a restore is cut off, only a missing one prevents a start.
         parts = {
             log: replace(self.head.partitions[log], base=bases.get(log, START), reached=reached)
             for log, reached in sorted(moment.cut.items(), key=lambda each: each[0] in bases)
         }
+        # The steps that 0.9.0 has written have no identities.
+        owners = {name: DataIdentity(id_) for name, id_ in self.timeline.store.identity.owners.items()}
         self.head = replace(
             self.head,
             time_ns=moment.time_ns,
@@ -152,15 +159,17 @@ class Recovery:
             blobs=len(self._blobs),
             is_step=False,
             console=self._base.head.console,
+            identities={**self.head.identities, **owners},
         )
         for file in dict.fromkeys([*files_of(self._base), *self._blobs.values()]):
             await self.timeline.verify(file)
 
     async def _read_steps(self, first: int, last: int, at_ns: int | None) -> Moment:
-        moment = moment_of(self.head, self._base.uncertain_ns)
+        moment, self._next_step = moment_of(self.head, self._base.uncertain_ns), first
         async with self.timeline.steps(first, last) as steps:
             while moment.time_ns != at_ns and (step := await anext(steps, None)):
                 await self._add(step.runs)
+                self._next_step += 1
                 # A blob that came and went within a step is not in the archive, so only the step's end is complete.
                 has_blobs = step.has_blob_store or bool(self._blobs or step.blobs)
                 self.head = replace(step.head, keys=step.head.keys or self.head.keys)
@@ -173,6 +182,20 @@ class Recovery:
                     moment = Moment(time_ns, later.cut, time_ns - max(moment.complete_ns, later.complete_ns))
                 self._blobs.update(step.blobs)
         return moment
+
+    async def _confirm(self, moment: Moment, last: int) -> int:
+        """Return a moment's `complete_ns`, as far as the next steps confirm it. They need not be intact."""
+        with suppress(Damaged):
+            async with self.timeline.steps(self._next_step, last) as steps:
+                time_ns = self.head.time_ns
+                while time_ns <= moment.time_ns + _CONFIRM_NS and (step := await anext(steps, None)):
+                    await self._add(step.runs)
+                    time_ns = step.head.time_ns
+        later = {
+            log: chain.from_iterable(self._records(log, at.position, self._ends.get(log, START)))
+            for log, at in moment.cut.items()
+        }
+        return confirmed_ns(moment, later)
 
     def _between(self, before: Moment, after: Moment, at_ns: int) -> Moment:
         starts = {log: at.position for log, at in before.cut.items()}

@@ -64,6 +64,8 @@ class Bounds(msgspec.Struct, frozen=True):
     retention: Retention = Retention()
     log_hold: LogHold | None = None
     slow_append_s: float = limits.SLOW_APPEND_S
+    write_refusal: Callable[[], str] | None = None
+    """A function that returns the reason why no command is accepted now, or an empty text."""
 
 
 class Call(msgspec.Struct, eq=False):

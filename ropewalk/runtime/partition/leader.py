@@ -134,6 +134,7 @@ class Leader:
         may_sleep: Callable[[], bool],
     ) -> None:
         self._may_sleep = may_sleep
+        self._write_refusal = bounds.write_refusal
         self._has_looked = False
         """True if the log was read since the last wait. Only then does a wait for the log not end at once."""
         self._replica = replica
@@ -236,6 +237,8 @@ class Leader:
         """Queue requests for one record, and return the future of their replies."""
         self._check_serves()
         try:
+            if self._write_refusal is not None and (reason := self._write_refusal()):
+                raise NotAccepted(reason, retry_after_s=1.0)
             if self._partition.mailbox.waiting:
                 self._mail.check_room()
             if self._partition.feed.readers.slowed_until_ns:
@@ -261,6 +264,8 @@ class Leader:
         """Queue each request as a call of its own. The future of one that is refused has failed already."""
         with suppress(RopewalkError):
             self._check_serves()
+            if self._write_refusal is not None and (reason := self._write_refusal()):
+                raise NotAccepted(reason)
             if self._partition.mailbox.waiting:
                 self._mail.check_room()
             if self._partition.feed.readers.slowed_until_ns:

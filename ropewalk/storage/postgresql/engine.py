@@ -301,6 +301,7 @@ class _PostgresqlRegister:
         return bytes(rows[0][0]) if rows else b""
 
     async def swap(self, old: bytes, new: bytes) -> bool:
+        await self._start()
         statement, given = (_SWAP_IDENTITY, (new, old)) if old else (_FIRST_IDENTITY, (new,))
         return bool(await self._connections.run(statement, given, writes=True))
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from ropewalk.coordination.jobs.service import with_jobs
-from ropewalk.errors import NotAccepted
+from ropewalk.errors import Damaged, NotAccepted
 from ropewalk.http.application import all_operations_of
 from ropewalk.http.endpoints import CallOptions, operations_of
 from ropewalk.http.router import NoFields, Router
@@ -35,15 +35,16 @@ def warnings_of_a_run(service: Service, folder: Path, caplog: pytest.LogCaptureF
     return caplog.messages
 
 
-def test_an_empty_queue_is_reported_only_if_it_can_not_be_rebuilt(
+def test_an_empty_queue_is_refused_only_if_it_can_not_be_rebuilt(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     recoverable = with_jobs(counters(1), is_recoverable=True)
     assert warnings_of_a_run(counters(1), tmp_path, caplog) == warnings_of_a_run(recoverable, tmp_path, caplog) == []
     for service in (with_jobs(recoverable), with_jobs(with_jobs(counters(1)), is_recoverable=True)):
-        shutil.rmtree(tmp_path / "counters-jobs")
-        [warning] = warnings_of_a_run(service, tmp_path, caplog)
-        assert warning.startswith("counters-jobs has no data")
+        shutil.rmtree(tmp_path / "counters-jobs", ignore_errors=True)
+        with pytest.raises(Damaged, match="counters-jobs has run in"):
+            warnings_of_a_run(service, tmp_path, caplog)
+    assert warnings_of_a_run(recoverable, tmp_path, caplog) == []
 
 
 def test_a_backup_without_the_queue_is_restored_with_more_partitions(tmp_path: Path) -> None:

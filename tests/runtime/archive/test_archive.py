@@ -487,3 +487,31 @@ async def test_a_restore_has_all_writes_before_its_reported_time_although_cuts_a
         has_late_head |= writes < sum(each < recovery.head.time_ns for each in times)
         assert 0 <= recovery.head.time_ns - complete_ns < 0.5e9
     assert has_late_head
+
+
+@scenario
+async def test_a_cut_from_a_deposed_leader_is_complete_only_until_its_successor(bucket):
+    shared = SharedMemory()
+    async with archived(bucket, shared.engine(), service=town(1)) as first:
+        await fill(first, 1)
+        async with open_node(town(1), shared.engine(), check=False, clock_ns=now) as second:
+            await passed(1)
+            stale = await first.cluster.cut(pauses=False)
+
+            async def stale_cut(**_):
+                return stale
+
+            first.cluster.cut, true_cut = stale_cut, first.cluster.cut
+            with pytest.MonkeyPatch.context() as patch:
+                patch.setattr("ropewalk.runtime.archive.archiver.Archiving.leads", True)
+                patch.setattr("ropewalk.runtime.archive.limits.ARCHIVE_IDLE_STEP_S", 0)
+                deposed_ns = now()
+                await first.cluster.move("town/0", "member-2")
+                [written_ns] = await fill(second, 1)
+                await passed(2)
+                first.cluster.cut = true_cut
+                await passed(2)
+    store = await ArchiveStore.open(bucket, None)
+    recovery = await plan_recovery(store, io.BytesIO(), at_ns=written_ns + 10**9)
+    assert recovery.head.partitions["town/0"].reached.position == stale["town/0"].position
+    assert deposed_ns <= recovery.complete_ns < written_ns

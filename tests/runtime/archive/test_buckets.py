@@ -13,7 +13,8 @@ from ropewalk import open_node
 from ropewalk.errors import Rejected
 from ropewalk.runtime.archive.archiver import Archiver
 from ropewalk.storage.buckets import open_bucket
-from ropewalk.storage.sqlite import SqliteEngine
+from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.sqlite import SqliteEngine, open_folder
 from tests.object_store import object_store
 from tests.runtime.town import Fill, town
 from tests.waiting import until
@@ -64,8 +65,6 @@ def store(tmp_path_factory):
 @pytest.fixture
 def s3(store, monkeypatch):
     store.configure(monkeypatch)
-    # The server's first upload can take longer than a start waits.
-    asyncio.run(open_bucket("s3://bucket").put("first", b"first"))
     with ThreadingHTTPServer(("127.0.0.1", 0), Proxy) as proxy:
         proxy.target, proxy.refusal, proxy.where = store.ports["s3.port"], None, f"s3://bucket/{uuid4()}"
         Thread(target=proxy.serve_forever, args=(0.01,), daemon=True).start()
@@ -74,9 +73,15 @@ def s3(store, monkeypatch):
         proxy.shutdown()
 
 
+def has_worked(folder):
+    return "archived_to" in (folder / "identity.json").read_text()
+
+
 @asynccontextmanager
 async def started(where, folder):
     await (archiver := Archiver(where, None, None)).check(["town"], folder)
+    async with open_folder(folder) as engine:
+        await archiver.check_start(engine)
     async with (
         open_node(town(1), engine := SqliteEngine(folder), check=False) as node,
         archiver.running({node.name: node}, engine) as archiving,
@@ -108,13 +113,17 @@ def test_a_new_archive_that_cannot_work_is_refused_and_stays_empty(s3, refusal, 
 
 
 @pytest.mark.parametrize("error", [(503, "SlowDown"), (400, "RequestTimeout")])
-def test_a_new_archive_begins_after_an_outage(s3, tmp_path, error):
+def test_a_node_starts_in_an_outage_only_if_its_archive_has_worked(s3, tmp_path, error):
     async def body():
         s3.refusal = "all", *error
+        with pytest.raises(Rejected, match="has never had this data"):
+            await started(s3.where, tmp_path).__aenter__()
+        s3.refusal = None
         async with started(s3.where, tmp_path):
-            assert not (tmp_path / ".archived").exists()
+            await until(lambda: has_worked(tmp_path))
+        s3.refusal = "all", *error
+        async with started(s3.where, tmp_path):
             s3.refusal = None
-            await until((tmp_path / ".archived").exists)
 
     asyncio.run(body())
 
@@ -123,7 +132,8 @@ def test_a_stored_marker_names_the_only_archive_that_may_fail_at_a_start(tmp_pat
     monkeypatch.chdir(tmp_path)
     (tmp_path / "file").touch()
     (tmp_path / ".archived").write_bytes(b"file/archive")
-    asyncio.run(Archiver("file/archive", None, None).check(["town"], tmp_path))
+    asyncio.run((archiver := Archiver("file/archive", None, None)).check(["town"], tmp_path))
+    asyncio.run(archiver.check_start(MemoryEngine()))
     with pytest.raises(Rejected, match="file/other"):
         asyncio.run(Archiver("file/other", None, None).check(["town"], tmp_path))
 
@@ -132,7 +142,7 @@ def test_a_node_whose_archive_has_worked_starts_without_its_rights_and_says_so(s
     async def body():
         s3.refusal = "unchecked", 400, "InvalidRequest"  # Object Lock
         async with started(s3.where, tmp_path):
-            await until((tmp_path / ".archived").exists)
+            await until(lambda: has_worked(tmp_path))
         s3.refusal = "all", 403, "InvalidAccessKeyId"
         with pytest.raises(Rejected, match="refuses these credentials"):
             await started(f"{s3.where}-other", tmp_path).__aenter__()

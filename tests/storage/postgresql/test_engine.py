@@ -670,7 +670,9 @@ def test_a_restore_does_not_commit_each_record(database, tmp_path):
         engine = open_engine(database.url(tmp_path, more="&namespace=bulk"))
         try:
             await restore(frames(), engine, on_part=lambda _: None)
-            return await engine._connections.run("SELECT count(*), count(DISTINCT xmin::text) FROM ropewalk.records")
+            return await engine._connections.run(
+                "SELECT count(*), count(DISTINCT xmin::text) FROM ropewalk.records WHERE log > 0"
+            )
         finally:
             await engine.close()
 

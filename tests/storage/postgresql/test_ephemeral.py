@@ -164,6 +164,7 @@ async def purge(deployment):
 
 def test_a_killed_instance_goes_before_its_lease_ends_and_its_archive_continues(deployment, tmp_path):
     archive = str(tmp_path / "archive")
+    (tmp_path / "archive").mkdir()
     with deployment.serving("--archive", archive, more="&lease=3600") as killed:
         until_sync(lambda: [*tmp_path.glob("archive/timelines/*/bases/[0-9]*")])
         assert sell(killed.url) == {1}

@@ -13,6 +13,7 @@ from ropewalk import open_node
 from ropewalk.cli.data.restore import restore
 from ropewalk.cli.data.split import split
 from ropewalk.http.server import serving
+from ropewalk.storage.identity import FolderRegister, resume_all
 from ropewalk.storage.sqlite import SqliteEngine
 from ropewalk.systems.commerce.service import commerce_with
 from tests import patient_httpx as httpx
@@ -80,6 +81,7 @@ def test_everything_is_there_in_more_partitions_and_goes_on(
         }[how]
         divided = await asyncio.to_thread(CliRunner().invoke, command, [*words, "--partitions", "4"])
         assert "Next: start it with --partitions 4." in divided.output
+        assert await resume_all(FolderRegister(new)) == (how == "restore")
         async with shop_in(new, 4) as (client, _):
             assert [(await client.get(path)).json() for path in paths] == shown
             await until_each_has(client, on_hand=9, reserved=2)

@@ -13,6 +13,7 @@ from ropewalk import open_node
 from ropewalk.cli.data.restore import restore
 from ropewalk.errors import Rejected
 from ropewalk.http.server import serving
+from ropewalk.storage.identity import FolderRegister, resume_all
 from ropewalk.storage.sqlite import SqliteEngine
 from ropewalk.systems.logistics.repartition import logistics_to_divide
 from ropewalk.systems.logistics.service import logistics_with
@@ -72,6 +73,7 @@ def test_everything_is_there_in_more_partitions_and_goes_on(tmp_path: Path) -> N
         words = ["logistics", "--partitions", "4", "--engine", f"sqlite:{tmp_path / 'four'}"]
         restored = await asyncio.to_thread(CliRunner().invoke, restore, [str(tmp_path / "backup"), *words])
         assert restored.exit_code == 0, restored.output
+        await resume_all(FolderRegister(tmp_path / "four"))
         assert "Next: start it with --partitions 4." in restored.output
         async with (
             open_node(logistics_with(partitions=4), SqliteEngine(tmp_path / "four")) as node,

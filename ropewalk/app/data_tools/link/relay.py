@@ -208,8 +208,8 @@ class _OutboxRelay:
             return False
         if (is_new or head.resumes) and not head.is_recreated:
             if app.is_paused:
-                action = "If this is the right app, run `ropewalk job resume-timers`."
-                self._note_outage("is waiting.", "The app was restored with --hold-timers.", action)
+                action = "If this is the right app, run `ropewalk resume`."
+                self._note_outage("is waiting.", "The app was restored, and is held.", action)
                 return False
             has_begun = head.is_pending and app.token == head.token
             if has_begun and not (await self._check_tables(outbox) and await self._deliver(outbox)):

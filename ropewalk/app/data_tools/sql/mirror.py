@@ -62,6 +62,7 @@ from ropewalk.core.codec import checksum
 from ropewalk.core.partitioning import log_name
 from ropewalk.errors import Rejected
 from ropewalk.storage.backup_format import Head, positions_of
+from ropewalk.storage.identity import DataIdentity
 
 _FORMAT: Final = 2
 """Format 2 adds the table `VALUES`. A mirror without it is copied again."""
@@ -120,6 +121,7 @@ class _State(msgspec.Struct):
     """The partitions' `schema.ORIGIN`, which tell apart apps of one name."""
     restore_id: bytes = b""
     """The data's `schema.RESTORE_ID`, which tells a restored copy from its original."""
+    identity: DataIdentity | None = None
     sources: dict[str, SourceColumns] = {}
     """For the tables that have followed PostgreSQL. They are final at a move, which causes a copy."""
 
@@ -656,6 +658,13 @@ class SqlMirror:
         positions = {log: at for log, at in positions_of(head).items() if head.partitions[log].service == name}
         if not positions and (self._state.live or self._state.staged):
             raise self._other_app(head.service)
+        identity = head.identities.get(name)
+        if head.is_held and self._state.live and identity != self._state.identity and not self._replaces:
+            raise OtherApp(
+                f"{self._target.place} mirrors {name}, but {self._reader.place} has a held copy of it. Nothing was "
+                "changed. Check the URL. If that data replaces the original, run `ropewalk resume` first."
+            )
+        self._state.identity = identity
         return positions
 
     def _other_app(self, name: str) -> OtherApp:

@@ -10,7 +10,7 @@ Promise:    a refresh is one transaction, so all tables show one consistent cut,
 Checked by: tests/app/data_tools/sql/test_system_mirror.py, tests/systems/test_sql.py
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from importlib.metadata import version
 from itertools import islice
 from pathlib import Path
@@ -31,6 +31,7 @@ from ropewalk.errors import Damaged, Rejected, sentence
 from ropewalk.runtime.system_tables import SystemSnapshot, SystemTable, SystemTables
 from ropewalk.storage.backup_format import Head, SnapshotsRequest, positions_of
 from ropewalk.storage.files import FolderInUse
+from ropewalk.storage.identity import DataIdentity
 
 _FORMAT: Final = 1
 
@@ -44,6 +45,7 @@ class _Tables(msgspec.Struct):
     versions: dict[str, bytes] = {}
     positions: LogPositions = {}
     time_ns: int = 0
+    identities: Mapping[str, DataIdentity] = {}
 
 
 class _State(msgspec.Struct):
@@ -122,7 +124,7 @@ class SystemMirror:
                 raise OtherMirror(self._target.place)
             intact = self._intact_tables()
             if snapshot is None and intact == self._live.layouts.keys() == {table.name for table in tables}:
-                live = msgspec.structs.replace(self._live, time_ns=head.time_ns)
+                live = msgspec.structs.replace(self._live, time_ns=head.time_ns, identities=head.identities)
             else:
                 while snapshot is None:
                     head, snapshot = self._download(loader, {})
@@ -137,16 +139,25 @@ class SystemMirror:
         request = SnapshotsRequest([each.name for each in self._system.services], since, loader.omit)
         with self._reader.read_snapshots(request) as download:
             head = download.head
+            if not self._replaces and self._is_other_data(head):
+                raise self._other_history()
             if head.is_step:
                 return head, None
-            if head.restart == "diverged" and not self._replaces:
-                raise self._other_history()
             try:
                 return head, loader.load(head, download.frames)
             except Damaged as error:
                 if head.release == version("ropewalk"):
                     raise
                 raise Damaged(f"{sentence(error)} The node runs Ropewalk {head.release}: use that.") from error
+
+    def _is_other_data(self, head: Head) -> bool:
+        """Return True unless a header is of the mirrored data, or of a resumed copy that continues it."""
+        mirrored = self._live.identities
+        if head.is_held and self._live.layouts and mirrored != head.identities:
+            return True
+        pairs = [(mirrored[name], each) for name, each in head.identities.items() if name in mirrored]
+        has_changed = any(old.id != new.id or (head.restart and old != new) for old, new in pairs)
+        return has_changed or head.restart == "diverged"
 
     def _tables_in(self, head: Head) -> list[SystemTable]:
         services = {at.service for at in head.partitions.values()}
@@ -169,7 +180,7 @@ class SystemMirror:
     def _write_tables(self, head: Head, snapshot: SystemSnapshot, intact: set[str]) -> _Tables:
         target = self._target
         old = self._live
-        new = _Tables(positions=positions_of(head), time_ns=head.time_ns)
+        new = _Tables(positions=positions_of(head), time_ns=head.time_ns, identities=head.identities)
         staged: dict[str, SqlLayout] = {}
         additions: dict[str, Iterable[Sequence[Any]]] = {}
         if not target.has_table(VALUES):
@@ -234,8 +245,8 @@ class SystemMirror:
     def _other_history(self) -> OtherApp:
         return OtherApp(
             f"{self._target.place} mirrors another history of {self.app}: the data of {self._reader.place} was "
-            "restored or replaced. Nothing was changed. Check the URL. To overwrite the mirror, run with --once "
-            "--replace."
+            "restored, copied or replaced. Nothing was changed. Check the URL. To overwrite the mirror, run with "
+            "--once --replace."
         )
 
     def _stored_tables(self) -> _Tables:

@@ -1,4 +1,4 @@
-"""The hold of `restore --hold-timers`: no enqueued command runs, and no row or version expires.
+"""The hold that a restore writes into an app's logs: no enqueued command runs, and no row or version expires.
 
 Each partition stores the restored time until an operator resumes it, so the hold survives restarts and splits.
 

@@ -63,6 +63,7 @@ def test_a_restored_copy_takes_no_calls_and_needs_attention(app, team, tmp_path)
         until_sync(lambda: not team(f"TABLE {OUTBOX}"), every_s=0.05)
         assert run("backup", backup, "--url", server.url).exit_code == 0
     assert run("restore", backup, "--engine", engine).exit_code == 0
+    assert run("resume", "--engine", engine).exit_code == 0
     app.rent.enqueue_in(team.connection, "b")
     with running("serve", NAME, "--engine", engine, "--link", team.url) as server:
         until_sync(lambda: "lost or repeated" in httpx.get(f"{server.url}/health").text, every_s=0.05)
@@ -84,6 +85,7 @@ def test_the_status_shows_a_stopped_link_whose_outbox_is_empty(app, team, tmp_pa
         until_sync(lambda: not problems(), every_s=0.05)
         assert run("backup", str(tmp_path / "backup"), "--url", server.url).exit_code == 0
     assert run("restore", str(tmp_path / "backup"), "--engine", f"sqlite:{tmp_path}/copy").exit_code == 0
+    assert run("resume", "--engine", f"sqlite:{tmp_path}/copy").exit_code == 0
     with serving("copy"):
         until_sync(problems, every_s=0.05)
         assert "The app was restored." in " ".join(link(team.url, "--status", exit_code=1).split())

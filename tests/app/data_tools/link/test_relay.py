@@ -1,13 +1,13 @@
 """The link between a real PostgreSQL and an open app."""
 
 import asyncio
-import shutil
 import subprocess
 
 import msgspec
 import psycopg
 import pytest
 
+from benchmarks.data_copies import clone_folder
 from ropewalk import this_step
 from ropewalk.advice.measurement.postgresql import installed
 from ropewalk.app.data_tools.link.administration import resume
@@ -274,7 +274,7 @@ def test_a_new_field_is_copied_once_the_triggers_send_it(app, team, tmp_path, ca
 def test_the_link_stops_after_a_restore_until_it_is_resumed(app, team, tmp_path, caplog, restored):
     with app.open(f"sqlite:{tmp_path}/data", link=team.url):
         wait_until_equal(app, team)
-    shutil.copytree(tmp_path / "data", tmp_path / "app")
+    clone_folder(tmp_path / "data", tmp_path / "app")
     team("CREATE TABLE earlier AS TABLE ropewalk_link_rentals.state")
     with app.open(f"sqlite:{tmp_path}/data", link=team.url):
         team("DELETE FROM customer WHERE id = 1")

@@ -1,13 +1,13 @@
 """Starts that move a table, or lack their link."""
 
 import asyncio
-import shutil
 from functools import partial
 
 import msgspec
 import psycopg
 import pytest
 
+from benchmarks.data_copies import clone_folder
 from ropewalk import App
 from ropewalk.app.data_tools.link.administration import freeze, install, read_status, remove, resume
 from ropewalk.app.data_tools.link.database import open_database
@@ -104,7 +104,7 @@ def test_a_move_that_cannot_be_checked_needs_accept_stale(team, engine, caplog):
 
 
 def test_a_table_in_an_older_folder_does_not_move(team, app, engine, tmp_path):
-    shutil.copytree(tmp_path / "data", tmp_path / "older")
+    clone_folder(tmp_path / "data", tmp_path / "older")
     team(UPDATE)
     catch_up(team, app, engine)
     assert_move_refused(f"sqlite:{tmp_path}/older", team.url, "restored or replaced")
@@ -115,7 +115,7 @@ def moved(team, engine, tmp_path):
     """Move the table, and leave copies of the folder from `before` and `after` the move."""
     moved = rentals(follows=None)
     for copy in "before", "after":
-        shutil.copytree(tmp_path / "data", tmp_path / copy)
+        clone_folder(tmp_path / "data", tmp_path / copy)
         catch_up(team, moved, engine)
     return team.link(moved)
 
@@ -210,6 +210,7 @@ def test_a_restored_app_that_lacks_changes_takes_no_command_until_it_is_chosen(
     catch_up(team, moved, engine)
     growth = [MOVED, "--partitions", str(partitions)] if partitions > 1 else []
     done = run("restore", str(backup), *growth, "--engine", restored := f"sqlite:{tmp_path}/restored")
+    assert run("resume", "--engine", restored).exit_code == 0
     assert "--resume" in done.output
     team.server.run(f"ALTER ROLE {team.name} NOLOGIN")
     with moved.open(restored, link=team.url):
@@ -230,6 +231,7 @@ def test_a_restored_app_that_was_inspected_without_the_link_still_takes_no_comma
     back_up(team, engine, backup := tmp_path / "backup")
     catch_up(team, moved, engine)
     done = run("restore", str(backup), "--engine", restored := f"sqlite:{tmp_path}/restored")
+    assert run("resume", "--engine", restored).exit_code == 0
     assert done.exit_code == 0
     with moved.open(restored, copy=True):
         moved.rename.call_sync(1, "without the link")
@@ -245,6 +247,7 @@ def test_a_restored_app_that_was_inspected_without_the_link_still_takes_no_comma
 def test_a_restored_app_that_lacks_nothing_takes_commands(team, moved, engine, tmp_path):
     back_up(team, engine, backup := tmp_path / "backup")
     done = run("restore", str(backup), "--engine", restored := f"sqlite:{tmp_path}/restored")
+    assert run("resume", "--engine", restored).exit_code == 0
     assert done.exit_code == 0
     with moved.open(restored, link=team.url):
         moved.rename.call_sync(1, "eve")
@@ -264,7 +267,7 @@ def test_a_resume_after_a_restore_of_the_database_keeps_older_and_current_data_a
     state = "ropewalk_link_rentals.state"
     for _ in range(2):
         catch_up(team, moved, engine)
-    shutil.copytree(tmp_path / "data", tmp_path / "older")
+    clone_folder(tmp_path / "data", tmp_path / "older")
     [[batch, token]] = team(f"SELECT batch, token FROM {state}")
     team(f"UPDATE {state} SET batch = 1, token = 'of an early backup'")
     catch_up(team, team.link(moved, resume), engine)

@@ -168,6 +168,7 @@ def test_it_copies_again_after_a_trimmed_log_a_restore_or_a_dropped_table(billin
     billing.book("b")
     billing.mirror(file)
     run("restore", tmp_path / "backup", "--engine", f"sqlite:{tmp_path / 'restored'}")
+    run("resume", "--engine", f"sqlite:{tmp_path / 'restored'}")
     billing.deploy("APP", "restored")
     billing.book("c")
     assert "restored" in billing.mirror(file)

@@ -76,6 +76,7 @@ def test_restored_data_overwrites_the_mirror_only_on_request(file, tmp_path):
             wait_for_accounts(file, accounts)
         assert ropewalk("backup", str(tmp_path / "backup"), "--url", server.url).returncode == 0
     restored = ropewalk("restore", str(tmp_path / "backup"), "--engine", f"sqlite:{tmp_path}/trial")
+    assert ropewalk("resume", "--engine", f"sqlite:{tmp_path}/trial").returncode == 0
     assert (restored.returncode, "mirror --once --replace" in restored.stdout) == (0, True)
     with served("APP", tmp_path / "trial", file.url) as server:
         book(server, "t")

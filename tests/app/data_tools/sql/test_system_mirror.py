@@ -170,11 +170,24 @@ def test_a_table_of_the_user_is_never_replaced(bank, file):
     assert file("SELECT name FROM sqlite_master") == [("transfers",)]
 
 
+def test_other_data_behind_a_trimmed_log_needs_replace(bank, file):
+    bank.mirror(file)
+    for _ in range(3):
+        bank.start("other")
+        bank.transfer(count=3)
+        bank.server.stop()
+    bank.start("other")
+    assert "another history" in bank.mirror(file, exit_code=1)
+    bank.mirror(file, "--replace")
+    assert file(TOTALS) == [(9, 9, 9)]
+
+
 @pytest.mark.parametrize("restarts", [0, 2], ids=["in the log", "behind a trimmed log"])
 def test_another_history_needs_replace(bank, file, restarts):
     bank.transfer()
     bank.server.stop()
     shutil.copytree(bank.folder / "data", bank.folder / "restored")
+    run("resume", "--engine", f"sqlite:{bank.folder}/restored")
     bank.start()
     bank.transfer(amount=5)
     bank.mirror(file)

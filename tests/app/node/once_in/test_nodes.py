@@ -100,6 +100,7 @@ def test_a_kill_before_or_after_the_commit_and_a_restore_of_the_app_leave_one_wr
         assert ropewalk("backup", f"{tmp_path}/backup", "--url", node.url).returncode == 0
     sql("SELECT pg_advisory_unlock(1)")
     assert ropewalk("restore", f"{tmp_path}/backup", "--engine", f"sqlite:{tmp_path}/restored").returncode == 0
+    assert ropewalk("resume", "--engine", f"sqlite:{tmp_path}/restored").returncode == 0
     for folder, *words in ["data"], ["restored", "--no-work"]:
         with serve(folder, *words) as node, killed.app.connect(node.url), ExitStack() as stack:
             if words:
@@ -139,6 +140,7 @@ def test_a_keyed_start_that_is_resent_after_a_restore_of_the_app_does_not_write_
         operate("backup", f"{tmp_path}/backup")
         assert send() == [[1, 2, 3], 4, 5, 6]
     assert ropewalk("restore", f"{tmp_path}/backup", "--engine", f"sqlite:{tmp_path}/restored").returncode == 0
+    assert ropewalk("resume", "--engine", f"sqlite:{tmp_path}/restored").returncode == 0
     with app.open(f"sqlite:{tmp_path}/restored"):
         assert order.using(key="other").call_sync("b") == [7, 8, 9]
         assert (send(), len(sales(sql))) == ([[1, 2, 3], 4, 5, 6], 9)

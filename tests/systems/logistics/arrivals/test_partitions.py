@@ -10,6 +10,7 @@ from click.testing import CliRunner
 
 from ropewalk.cli.data.restore import restore
 from ropewalk.errors import Rejected
+from ropewalk.storage.identity import FolderRegister, resume_all
 from ropewalk.systems.logistics.service import logistics, logistics_with
 from tests import patient_httpx as httpx
 from tests.events.webhooks.receiver import receiving
@@ -85,6 +86,7 @@ async def test_rounds_and_webhooks_go_on_after_tracks_is_split(tmp_path: Path) -
         words = [str(tmp_path / "backup"), "logistics", "--partitions", "4", "--engine", engine]
         restored = await asyncio.to_thread(CliRunner().invoke, restore, words)
         assert restored.exit_code == 0, restored.output
+        await resume_all(FolderRegister(tmp_path / "four"))
         grown = logistics_with(partitions=4, arrival_partitions=2, notice_partitions=3)
         async with client_of(grown, engine=engine) as (client, _):
             await until_open(client, [(van, id_) for id_, van, stop in parcels if stop == 2])
