@@ -147,7 +147,7 @@ class Event(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
         It includes the subject, which may be longer than the data.
         """
-        return len(self.kind.encode()) + len(self.subject.encode()) + len(self.data) + len(self.stamp)
+        return len((self.kind + self.subject).encode()) + len(self.data) + len(self.stamp)
 
 
 class Step(IntEnum):

@@ -45,7 +45,7 @@ from ropewalk.app.database.store.version_store import VersionStore
 from ropewalk.app.database.transactions import key_epochs, queue, retry_permits
 from ropewalk.app.database.transactions.expiry import EXPIRE, table_of_timer
 from ropewalk.app.database.transactions.history import record_versions
-from ropewalk.app.database.transactions.inbox import ORDERED
+from ropewalk.app.database.transactions.inbox import INBOX, ORDERED
 from ropewalk.app.database.transactions.link_gate import LinkLease
 from ropewalk.app.database.transactions.queue import due_ns_of
 from ropewalk.app.database.transactions.seeds import with_time
@@ -344,14 +344,17 @@ class AppEvaluation:
     def run_enqueued(self, task: QueueTask) -> None:
         """Run or continue an enqueued command, and report its outcome to the scheduler."""
         scheduler = self._leader.scheduler
-        if isinstance(task.call, SeededCall) and not task.call.seed:
-            task.call = msgspec.structs.replace(task.call, seed=task.key)
-        if isinstance(task.call, SeededCall) and (
-            self.code.workflows or len(self.code.colocated) > 1 or scheduler.held_ns
-        ):
-            task.call = msgspec.structs.replace(task.call, seed=with_time(task.call.seed, due_ns_of(task.key)))
-        if self.code.handlers:
-            self._arrived_ns = due_ns_of(task.key) if task.key.endswith(ORDERED) else 0
+        # A row of the inbox only passes on its entry's seed.
+        if task.call.name != INBOX:
+            due_ns = due_ns_of(task.key)
+            if isinstance(call := task.call, SeededCall):
+                seed = call.seed or task.key
+                if self.code.workflows or len(self.code.colocated) > 1 or scheduler.held_ns:
+                    seed = with_time(seed, due_ns)
+                if seed is not call.seed:
+                    task.call = msgspec.structs.replace(call, seed=seed)
+            if self.code.handlers:
+                self._arrived_ns = due_ns if task.key.endswith(ORDERED) else 0
         try:
             if not self._runner.run_enqueued(task):
                 self._report_if_revoked(task)

@@ -63,7 +63,7 @@ class LocalRunner:
         store = self._record.store
         is_permitted = True
         if task.failed is None:
-            writes = {each: b"" for each in (task.key, task.marker) if each}
+            writes = {task.key: b"", task.marker: b""} if task.marker else {task.key: b""}
         else:
             transaction = self._bookkeeping()
             is_permitted = queue.dequeue(transaction, task.key)
@@ -71,7 +71,7 @@ class LocalRunner:
         before = {each: store.writes.get(each) for each in writes}
         store.writes.update(writes)
         turn = None
-        if self._holds.concern(task):
+        if self._holds.exist and self._holds.concern(task):
             turn = self._holds.enter(transaction := self._bookkeeping(), task)
             if turn is Turn.HELD:
                 self._record.keep(transaction, task.call.name, 0, sum(map(len, transaction.store.writes.values())))
