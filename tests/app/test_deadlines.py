@@ -212,9 +212,9 @@ def test_an_answer_counts_while_a_node_with_outdated_code_leads_the_journal(worl
 
     async def main():
         shared, clock_ns = SharedMemory(), virtual_loop().now_ns
-        async with old.open(shared.engine(), clock_ns=clock_ns) as first:
+        async with old.open(shared.engine(), clock_ns=clock_ns, lead_on_traffic=False) as first:
             await seconds_pass(1)
-            async with new.open(shared.engine(), clock_ns=clock_ns) as second:
+            async with new.open(shared.engine(), clock_ns=clock_ns, lead_on_traffic=False) as second:
                 await second.cluster.move("shop/0", "member-2")
                 run = await order.start()
                 await seconds_pass(10)
