@@ -76,6 +76,7 @@ ROWS: Final = {
     "totals": Row("reports", 1_200, {"rows": 1_000_000}, function="run_totals"),
     "totals-commands": Row("reports", 300, function="run_commands"),
     "job-streams": Row("job_streams", 200),
+    "erasure": Row("erasure", 400, {"messages": 100_000}),
     "search": Row("search", 600, {"tickets": 200_000}),
     "app-partitions": Row("app_partitions", 400),
     "app-local": Row("app_partitions", 120, function="run_local"),

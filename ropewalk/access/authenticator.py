@@ -39,7 +39,6 @@ from ropewalk.access.introspection import introspection_operation
 from ropewalk.access.key_directory import UNCONFIRMED, KeyDirectory
 from ropewalk.access.key_store import KEY, FindKey, GetGrant, Grant
 from ropewalk.access.limits import CACHED_MAX, CONFIRM_EVERY_S, FAILURES_PER_S, NAME_CHARS_MAX
-from ropewalk.access.purge_routes import PURGE_OPERATIONS
 from ropewalk.access.rate_limiter import RateLimiter
 from ropewalk.access.routes import access_operations
 from ropewalk.access.token_claims import with_smart_limit
@@ -62,6 +61,7 @@ from ropewalk.http.authorization import (
     is_status,
     too_many,
 )
+from ropewalk.http.builtin_routes.purge_routes import PURGE_OPERATIONS
 from ropewalk.http.problems import Problem
 from ropewalk.http.requests import deadline_s_of
 from ropewalk.net.security.access_folder import AccessFolder

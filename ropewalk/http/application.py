@@ -53,6 +53,7 @@ from ropewalk.http.builtin_routes.cluster_routes import CLUSTER_OPERATIONS
 from ropewalk.http.builtin_routes.dead_letter_routes import ASIDE_OPERATIONS
 from ropewalk.http.builtin_routes.event_routes import FOLLOWING_OPERATIONS
 from ropewalk.http.builtin_routes.health import Health
+from ropewalk.http.builtin_routes.purge_routes import PURGE_OPERATIONS
 from ropewalk.http.builtin_routes.reader_routes import READER_OPERATIONS
 from ropewalk.http.builtin_routes.split_routes import SPLIT_OPERATIONS
 from ropewalk.http.builtin_routes.swagger_ui import documentation, folder, overview
@@ -360,7 +361,7 @@ class Edge(Application):
         service = node.service
         guard = guard_of({node.name: node})
         pages = documentation(service.name, partial(document_of, service, below=below, is_guarded=guard is not None))
-        if guard is not None and not below:
+        if not below:
             more = [*more, *_access_operations(guard, {node.name: node})]
         own = all_operations_of(service)
         others = _without(more, map(_first_part, own))
@@ -395,7 +396,7 @@ class SharedEdge:
         hint = f"This node runs several services, so add the name of one to its URL. Their paths begin with {paths}."
         # What the cluster is asked, and for all data of the node, any of them answers.
         guard = guard_of(nodes)
-        others = [*_without(more, nodes), *(_access_operations(guard, nodes) if guard else ())]
+        others = [*_without(more, nodes), *_access_operations(guard, nodes)]
         self._whole = Application(
             next(iter(nodes.values())), [*others, *operations, *map(folder, nodes)], hint=hint, guard=guard
         )
@@ -433,7 +434,9 @@ def guard_of(nodes: Mapping[str, Node]) -> Guard | None:
     return next((node.guard for node in nodes.values() if node.guard is not None), None)
 
 
-def _access_operations(guard: Guard, nodes: Mapping[str, Node]) -> Sequence[Operation]:
+def _access_operations(guard: Guard | None, nodes: Mapping[str, Node]) -> Sequence[Operation]:
+    if guard is None:
+        return () if takes(nodes, "access") else PURGE_OPERATIONS
     if takes(nodes, "access"):
         raise Rejected("Access control needs the paths below /access, but a service has some. Rename them.")
     return guard.operations()

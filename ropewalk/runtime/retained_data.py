@@ -1,4 +1,4 @@
-"""What a purge keeps although its work is over: finished jobs and runs, and dead letters.
+"""What a purge keeps although it may quote deleted data: jobs, runs, timers and dead letters.
 
 A finished job still answers for its id and result, and a dead letter is work that an operator has yet to decide on.
 So a purge doesn't erase them, but reports each kind with the time at which the last one is deleted.
@@ -22,7 +22,10 @@ _TIMERS_A_TURN: Final = 100
 
 
 class RetainedData(msgspec.Struct, frozen=True):
-    """`count` items of one `kind`. They are deleted by the RFC 3339 time `until`, or by the command `removed_by`."""
+    """`count` items of one `kind`. They are deleted by the RFC 3339 time `until`, or by the command `removed_by`.
+
+    With neither, they are unfinished work.
+    """
 
     kind: str
     count: int

@@ -63,10 +63,16 @@ ENQUEUED_AT_ONCE: Final = 256
 """Enqueued commands that run in one record, so that callers are served in between."""
 
 EXPIRY_STEP_ROWS: Final = 1_024
-"""Rows of an expired row's cascade that one write deletes. Divided by the partitions, which each row may read."""
+"""Rows of a large cascade that one write deletes. Divided by the partitions, which each row may read."""
 
 EXPIRY_STEP_BYTES: Final = 256 * 1_024
-"""Size of the rows and index entries of an expired row's cascade that one write deletes, unless it is one row."""
+"""Size of the rows and index entries of such a cascade that one write deletes, unless it is one row."""
+
+CASCADE_BYTES: Final = 512 * 1_024
+"""Size of the rows and index entries that a command's cascades delete at once. The rest follow in steps."""
+
+DELETIONS_MAX: Final = 256
+"""Cascades that may go on in steps at one time. Every partition has their list, and a further one waits."""
 
 REPAIR_UNDO_DAYS: Final = 7
 """How long a repair can be undone or resumed. Partition 0 keeps its rows' earlier values meanwhile."""

@@ -39,6 +39,7 @@ from ropewalk.app.database.store.keys import END
 from ropewalk.app.database.store.overlay import Readable, pages
 from ropewalk.app.database.store.read_sets import RecordingStore
 from ropewalk.app.database.store.schema import GENERATION_BYTES, PREFIX_BYTES, TableSchema
+from ropewalk.app.database.transactions.deletions import may_hide
 from ropewalk.app.database.transactions.expired_rows import expired_keys
 from ropewalk.app.database.transactions.transaction import Transaction, current
 from ropewalk.app.errors import AppUsageError
@@ -172,7 +173,7 @@ def _update(process: SqlProcess, transaction: Transaction, table: StoredTable, *
         process.change(description)
         copy = process.tables[definition.name] = _Copy(description, partitioning)
     expired: list[set[bytes]] = [set() for _ in sources]
-    for key in expired_keys(transaction, table) if definition.expires_by else ():
+    for key in expired_keys(transaction, table) if may_hide(transaction, definition) else ():
         number = 0 if len(sources) == 1 else cast(QueryView, transaction.view).owner(table.prefix + key)
         expired[number].add(sources[number].table.prefix + key)
     for number, source in enumerate(sources):

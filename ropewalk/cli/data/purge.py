@@ -41,10 +41,11 @@ def purge(client: CommandClient, *, before: str, as_json: bool) -> None:
 
     Use a time after the delete. A retry of a request from before that time is then refused, and subscribers in other
     programs miss the events that they have not read. Older backups keep everything, and so does an archive until
-    --archive-keep has passed. Finished jobs, runs and dead letters stay too: the output lists them, and says until
+    --archive-keep has passed. Jobs, runs, timers and dead letters stay too: the output lists them, and says until
     when.
 
-    The nodes must run with --access, and all must be up. They go on serving. This can't be undone.
+    It needs an admin's key, or without --access the local key. All nodes must be up.
+    They go on serving. This can't be undone.
     """
     purged = client.post("/access/purge", {"before": before}, _PURGED, within_s=_WAIT_S)
     lines = [line for each in purged["partitions"] for line in _described(each)]
@@ -57,5 +58,5 @@ def _described(log: Json) -> Iterator[str]:
     blobs = f" Files in the service's own format are unchanged: {log['blobs_kept']}." if log["blobs_kept"] else ""
     yield f"{log['partition']} is purged through position {log['trimmed']} on {', '.join(log['nodes'])}.{blobs}"
     for each in log.get("kept") or ():
-        until = each["until"] or f"`{each['removed_by']}` removes them"
+        until = each["until"] or (f"`{each['removed_by']}` removes them" if each["removed_by"] else "they have ended")
         yield f"  It keeps {each['kind']} ({each['count']:,}) until {until}."

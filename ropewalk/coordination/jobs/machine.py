@@ -82,7 +82,7 @@ class JobMachine(StoreMachine, ReportingMachine):
     It also withholds a workflow's activation from a worker that can't read it, and last tries from standing polls.
     Version 8 follows a queue's total limits, and the pause that a failed attempt names.
     It also takes values of up to `VALUE_BYTES_MAX`.
-    Version 9 keeps a job's `receipts`, and its `successor`. It also stores `streams`.
+    Version 9 keeps a job's `receipts`, and its `successor`. It also stores `streams`, and forgets jobs on request.
     """
 
     def __init__(self, name: str, store: OrderedStore, partition: int = 0) -> None:
@@ -324,6 +324,8 @@ def _as_of_version(version: int, command: Command) -> Command:
             return replace(command, jobs=[as_read(each) for each in command.jobs])
         case FireNow():
             return replace(command, job=as_read(command.job))
+        case CancelJobs():
+            return replace(command, forgets=False)
         case Poll() if version < 7:
             return replace(command, is_standing=False)
         case Define() if version < 8:

@@ -35,6 +35,8 @@ Reuse = Literal["same", "new", "never"]
 
 KEY_IS_SPENT: Final = Refused("id_used", 'This key has had its run, and `reuse="never"` allows no other.')
 
+KEY_IS_FORGOTTEN: Final = Refused("id_used", "The run with this key was forgotten. The key stays used for a day.")
+
 _OUTAGE_TRIES: Final = 62
 _OUTAGE_PAUSE_NS: Final = limits.OUTAGE_PAUSE_MAX_S * 10**9 * 4 // 5
 """Jitter adds up to a quarter, so that the pauses between these tries take about `OUTAGE_S` together."""
@@ -344,6 +346,8 @@ class CancelJobs(msgspec.Struct, frozen=True, tag="job_cancel", omit_defaults=Tr
     who: _Words = ""
     why: _Words = ""
     issued: Issued | None = None
+    forgets: bool = False
+    """Since version 9: delete each job as soon as it has ended. Its id stays used for as long as it would be kept."""
 
 
 class RemoveJobs(msgspec.Struct, frozen=True, tag="job_remove"):

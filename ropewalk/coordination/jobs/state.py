@@ -154,6 +154,8 @@ class Queue(msgspec.Struct):
     """While it has a total rate: the recent starts of all lanes, in buckets as for a `Lane`."""
     throttled_until_ns: int | msgspec.UnsetType = msgspec.UNSET
     """While the total rate is used up: the time of the timer that ends the wait."""
+    forgotten_until_ns: int | msgspec.UnsetType = msgspec.UNSET
+    """The time until which the id of one of its forgotten jobs stays used."""
 
     @classmethod
     def named(cls, name: str) -> "Queue":

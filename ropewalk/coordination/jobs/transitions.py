@@ -100,6 +100,7 @@ _DEFERRAL_MAX_NS: Final = 60 * _S
 
 _END_EVENTS: Final = {state: f"job_{state}" for state in JobState}
 _UNKNOWN: Final = Refused("unknown_job", "No job with this id is remembered.")
+_FORGOTTEN: Final = "Forgotten by a command"
 _LOST: Final = "The worker did not renew its lease. It may have been killed, frozen or cut off."
 _REPLACED: Final = "The worker's process has ended, and another has taken its place."
 
@@ -203,6 +204,8 @@ class Transitions:
                 return Changed(self._review_holds(position))
             case messages.Extend(ids, lease_ms):
                 return self._each(ids, lambda job: self._extend(job, lease_ms))
+            case messages.CancelJobs(ids, forgets=True):
+                return self._each(ids, self._erase)
             case messages.CancelJobs(ids, who, why):
                 return self._each(ids, lambda job: self._cancel(job, who, why))
             case messages.RemoveJobs(ids):
@@ -265,6 +268,9 @@ class Transitions:
     def _enqueue(self, command: Enqueue) -> Enqueued | Refused:
         known = job_with_id(self._store, command.id)
         reuse = command.options.reuse if self._is_version_6 else "same"
+        own = self._catalog.queues.get(command.queue)
+        if own and own.forgotten_until_ns and reuse == "same" and self._is_forgotten(own, command.id):
+            return messages.KEY_IS_FORGOTTEN
         if known is not None and self._is_replaced(known, command, reuse):
             self._remove(known)
             known = None
@@ -302,6 +308,10 @@ class Transitions:
         self.added.append((number, max(command.due_ns, self._log_ns), self.cause))
         self._schedule(job, command.due_ns and command.due_ns + self._catalog.offset_ns, command.settings)
         return Enqueued(command.id, is_new=True)
+
+    def _is_forgotten(self, queue: Queue, id_: str) -> bool:
+        row = (queue.forgotten_until_ns or 0) > self._now_ns and self._store.get(_forgotten_key(queue.name, id_))
+        return bool(row and _CANCELLATION_ROWS.decode(row)[1] > self._now_ns)
 
     def _has_begun(self, job: Job) -> bool:
         return job.last_attempt > 0 or job.id in self._catalog.leases
@@ -731,6 +741,8 @@ class Transitions:
             job.attempts = _without_repeated_frames(job.attempts, error)
         job.attempts += (Attempt(lease.attempt, lease.worker, lease.began_ns, self._now_ns, outcome, error),)
         job.result = result
+        if lease.cancelled_by == _FORGOTTEN:
+            job.note = _FORGOTTEN
         if outcome is AttemptOutcome.DONE:
             self._queue(job.queue).done += 1
             self._end(job, JobState.DONE)
@@ -797,7 +809,7 @@ class Transitions:
             self._forget(job)
             self._enqueue(replace(job.successor, arguments=job.arguments, stamp=job.stamp))
             return
-        elif kept_ns:
+        elif kept_ns and job.note != _FORGOTTEN:
             self._set_timer(self._now_ns + kept_ns, _FORGET, job.number.to_bytes(8) + self._now_ns.to_bytes(8))
         else:
             self._forget(job)
@@ -812,7 +824,7 @@ class Transitions:
             self._save(job)
         if (lease := self._catalog.leases.get(job.id)) is not None:
             # The lease stays until the worker has stopped, so that `at_once` holds.
-            lease.cancelled_by = note
+            lease.cancelled_by = _FORGOTTEN if lease.cancelled_by == _FORGOTTEN else note
         elif job.state is JobState.WAITING or _is_dead_letter(job):
             self._dequeue(job)
             job.note = note
@@ -820,6 +832,18 @@ class Transitions:
         else:
             return Refused("ended", f"The job is {job.state}.")
         return None
+
+    def _erase(self, job: Job) -> None:
+        """Cancel a job, and delete it now, or once its worker has stopped."""
+        if not job.reply_to:
+            until_ns = self._queue(job.queue).forgotten_until_ns = self._now_ns + self._settings(job.queue).kept_ns
+            self._store.put(key := _forgotten_key(job.queue, job.id), _ENCODE((Issued(), until_ns)))
+            self._set_timer(until_ns, _CANCELLATION, key)
+        self._cancel(job, messages.A_COMMAND, "")
+        if (lease := self._catalog.leases.get(job.id)) is None:
+            self._forget(job)
+        else:
+            lease.cancelled_by = _FORGOTTEN
 
     def _retry(self, job: Job, note: str) -> Refused | None:
         if self._is_version_7 and job.failures and not job.state.has_ended:
@@ -1019,6 +1043,11 @@ class Transitions:
             row = self._store.get(key)
             self._lanes[key] = Lane(key, queue) if row is None else LANE_ROWS.decode(row)
         return self._lanes[key]
+
+
+def _forgotten_key(queue: str, id_: str) -> bytes:
+    """Return the key of the row that keeps an id used. It has the form and the timer of a cancellation."""
+    return run_counts_of(queue) + checksum(id_.encode()) + b"f"
 
 
 def _is_dead_letter(job: Job) -> bool:

@@ -93,6 +93,7 @@ def next_run(
         backlog=run.backlog,
         accepted_repeat=run.accepted_repeat,
         has_stream=run.has_stream,
+        is_forgotten=run.is_forgotten,
     )
     if run.number == 1:
         writes[first_start_key(id_)] = journal[-1]

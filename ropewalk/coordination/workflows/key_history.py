@@ -16,7 +16,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from ropewalk.coordination.workflows.limits import HISTORY_KEPT_S, UNDONE_STEPS_MAX
+from ropewalk.coordination.workflows.limits import HISTORY_KEPT_S, UNDONE_STEPS_MAX, WORKFLOWS_KEPT_S
 from ropewalk.coordination.workflows.messages import ForgetHistory
 from ropewalk.coordination.workflows.state import (
     HISTORY_KEYS,
@@ -91,6 +91,8 @@ def left_by(id_: str, run: QueuedRun, journal: Sequence[Entry], *, is_in_app: bo
         replaced, undone = replaced + max(undone.values()), Counter()
     is_permanent = before.is_permanent or terms.reuse != "same" or has_used_number(run, journal)
     key, after = _row_key(id_), KeyHistory(before.runs + 1, replaced, dict(sorted(undone.items())), is_permanent)
+    if run.is_forgotten:
+        after = replace(after, used_until_ns=run.changed_ns + WORKFLOWS_KEPT_S * 10**9)
     expiry = At(run.changed_ns + HISTORY_KEPT_S * 10**9, ForgetHistory(key, after.runs))
     return Applied(None, {key: after}, [] if is_permanent else [expiry])
 

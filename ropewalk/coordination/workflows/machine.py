@@ -17,7 +17,7 @@ Checked by: tests/coordination/workflows/test_machine.py, tests/coordination/wor
 """
 
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final, cast
 
 import msgspec
@@ -28,6 +28,7 @@ from ropewalk.coordination.workflows import (
     continuation,
     dispatch,
     dropped_runs,
+    erasure,
     incidents,
     key_history,
     large_values,
@@ -41,6 +42,7 @@ from ropewalk.coordination.workflows.dispatch import WorkflowSettings
 from ropewalk.coordination.workflows.limits import (
     DATA_BYTES_MAX,
     EARLY_MAX,
+    RUNS_PAGE_MAX,
     WAITING_ANSWERS_BYTES_MAX,
     WORKFLOWS_KEPT_S,
 )
@@ -111,6 +113,7 @@ from ropewalk.coordination.workflows.state import (
     Partition,
     QueuedRun,
     Run,
+    RunTerms,
     State,
     TimeoutHold,
     Value,
@@ -418,6 +421,8 @@ def _for_successor(
 ) -> QueuedRun | None:
     """Return a cancelled run after a command that is meant for the run which replaces it. Else return None."""
     match command:
+        case StartWithOptions(terms=RunTerms(reuse="same")) if run.is_forgotten:
+            return None
         case StartWithOptions(replaces_cancelled=True) if run.successor:
             if encode_value(SUCCESSOR.decode(run.successor[0]).input) != encode_value(command.input):
                 raise Rejected(f"The id {command.id!r} was already used with another input. Use a new one.")
@@ -433,7 +438,7 @@ def _for_successor(
             ):
                 return None
             return msgspec.structs.replace(run, successor=(*run.successor, encode_value(command)))
-        case Operate(what=What.CANCELLED) if run.successor and not command.if_state:
+        case Operate(what=What.CANCELLED) if run.successor and not (command.if_state or command.forgets):
             if command.who == A_COMMAND or entry.version < rules.ONLY_COMMANDS_DROP_SUCCESSORS:
                 return msgspec.structs.replace(run, successor=())
     return None
@@ -513,6 +518,8 @@ def _changed(
             settings is not None and entry.version >= rules.DROPPED_RUNS_ARE_MARKED
         ):
             return mark_dropped(state, command, now_ns, settings)
+        case Operate(what=What.CANCELLED, forgets=True) as command if settings is not None:
+            return erasure.marked(state, command, now_ns, settings)
         case Operate() as command:
             return operate(state, command, now_ns, settings or entry.settings)
         case Rerun() as command if settings is not None and entry.version >= rules.RUNS_ARE_RERUN:
@@ -545,6 +552,9 @@ def _changed(
             kept: Applied[Value] = Applied(None)
             if entry.version >= rules.RUNS_HAVE_TERMS and settings:
                 kept = key_history.left_by(id_, dispatch.queued(run), journal, is_in_app=settings.defers_timeouts)
+            if settings and dispatch.queued(run).is_forgotten:
+                remains = erasure.remains_of(state, id_, dispatch.queued(run), settings)
+                kept = Applied(None, {**kept.writes, **remains.writes}, [*kept.effects, *remains.effects])
             effects = list(kept.effects)
             if settings and dispatch.queued(run).has_stream:
                 effects.append(Send("", DropStream(queue_name(run.workflow), id_), at=settings.queue))
@@ -597,6 +607,10 @@ class WorkflowMachine(keyed.KeyedMachine[Value, Command | Timer | Message, Query
     def incident_count(self) -> Value | None:
         """The partition's `IncidentCount`, if it has ever had an incident."""
         return self._state.get(INCIDENT_COUNT)
+
+    def run_ids(self, states: Sequence[str], after: str) -> list[str]:
+        """Return a page of the ids of this partition's runs in some states."""
+        return listed_ids(self._state, states, after, RUNS_PAGE_MAX)
 
     def incident_keys(self, after: str) -> list[str]:
         """Return a page of the keys of this partition's incidents."""

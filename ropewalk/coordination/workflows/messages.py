@@ -140,6 +140,8 @@ class Operate(msgspec.Struct, frozen=True, tag="workflow_operate", gc=False):
     issued: Issued | msgspec.UnsetType = msgspec.UNSET
     accepts: bool | msgspec.UnsetType = msgspec.UNSET
     if_state: State | msgspec.UnsetType = msgspec.UNSET
+    forgets: bool | msgspec.UnsetType = msgspec.UNSET
+    """For a cancellation: see `erasure`."""
 
 
 class Rerun(msgspec.Struct, frozen=True, tag="workflow_rerun", omit_defaults=True, gc=False):

@@ -113,11 +113,16 @@ JOBS_KEEP_RECEIPTS: Final = 14
 RUNS_ARE_RERUN: Final = 14
 """From this version, a run can be retried from a step, and an entry says whether its step is `repeatable`."""
 
+RUNS_MAY_BE_FORGOTTEN: Final = 14
+"""From this version, a cancellation that `forgets` its run deletes it: see `erasure`."""
+
 
 def as_of(command: Command | Timer | Message, version: int) -> Command | Timer | Message:
     """Return a command with the fields of versions 8 and later as a leader of `version` has treated them."""
     if version < RUNS_ARE_RERUN and isinstance(command, Note) and command.is_repeatable:
         command = msgspec.structs.replace(command, is_repeatable=False)
+    if version < RUNS_MAY_BE_FORGOTTEN and isinstance(command, Operate):
+        command = msgspec.structs.replace(command, forgets=msgspec.UNSET)
     if version < JOBS_KEEP_RECEIPTS:
         if isinstance(command, Note) and command.job:
             command = msgspec.structs.replace(command, job=command.job.as_of_version_8())

@@ -20,6 +20,7 @@ from ropewalk.coordination.workflows.state import (
     Entry,
     Partition,
     Past,
+    QueuedRun,
     Run,
     Value,
     What,
@@ -164,6 +165,8 @@ def published(state: Mapping[str, Value], id_: str, writes: Writes, *, kept_s: i
     effects: list[Effect] = [Publish(run.state, id_, summary_of(id_, run, with_result=True))]
     if run.ended_ns is None:
         return writes, effects
+    if isinstance(run, QueuedRun) and run.is_forgotten:
+        kept_s = 0
     effects.append(At(run.ended_ns + kept_s * _S, Forget(id_, run.ended_ns)))
     partition = partition_in(state)
     counted = msgspec.structs.replace(partition, unended=partition.unended - 1)

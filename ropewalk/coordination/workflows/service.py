@@ -53,11 +53,13 @@ from ropewalk.coordination.workflows.replay import Workflow, workflow_of
 from ropewalk.coordination.workflows.routes import workflow_operations
 from ropewalk.coordination.workflows.schedules import START_KIND
 from ropewalk.coordination.workflows.state import (
+    DROPPED,
     INCIDENT_COUNT,
     PARTITION,
     IncidentCount,
     Overdue,
     RepeatedStart,
+    State,
     Value,
     home_of,
 )
@@ -211,8 +213,20 @@ def journal_service(
     return msgspec.structs.replace(service, machine=partial(service.machine, **options))
 
 
+_UNFINISHED: Final = (
+    ((State.RUNNING, State.COMPENSATING), "unfinished workflow runs", None),
+    ((State.STUCK, State.PAUSED, DROPPED), "stuck or paused workflow runs", "ropewalk workflow abandon"),
+)
+
+
 async def _inventory(machine: WorkflowMachine) -> list[RetainedData]:
-    runs = await expiring_values("finished workflow runs", timer=Forget, value=Value)(machine)
+    runs = [*await expiring_values("finished workflow runs", timer=Forget, value=Value)(machine)]
+    for states, kind, command in _UNFINISHED:
+        count, after = 0, ""
+        while ids := machine.run_ids(states, after):
+            count, after = count + len(ids), ids[-1]
+            await asyncio.sleep(0)
+        runs.append(RetainedData(kind, count, removed_by=command))
     count, after = 0, ""
     while keys := machine.incident_keys(after):
         count, after = count + len(keys), keys[-1]

@@ -10,7 +10,7 @@ from typing import Any, Final, cast
 import msgspec
 
 from ropewalk.coordination.jobs.limits import VALUE_BYTES_MAX
-from ropewalk.coordination.jobs.messages import KEY_IS_SPENT
+from ropewalk.coordination.jobs.messages import KEY_IS_FORGOTTEN, KEY_IS_SPENT
 from ropewalk.coordination.jobs.value_sizes import size_problem
 from ropewalk.coordination.workflows import dispatch, key_history
 from ropewalk.coordination.workflows import rule_versions as rules
@@ -95,6 +95,8 @@ def start_run(
         new, terms, taken = key_history.continued(state, id_, dispatch.queued(new), terms)
         if terms.history and terms.reuse == "never":
             return Applied(KEY_IS_SPENT)
+        if terms.history and terms.reuse == "same" and new.began_ns < terms.history.used_until_ns:
+            return Applied(Refused("id_used", KEY_IS_FORGOTTEN.detail))
         if version >= rules.VALUES_MAY_BE_LARGE:
             terms = msgspec.structs.replace(terms, takes_large_values=True)
         digest = encode_value(terms)

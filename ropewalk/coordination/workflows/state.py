@@ -179,6 +179,8 @@ class KeyHistory(msgspec.Struct, frozen=True, tag="history", omit_defaults=True,
     replaced: int = 0
     undone: dict[str, int] = {}
     is_permanent: bool = False
+    used_until_ns: int = 0
+    """The time until which the last run would have been kept, if it was forgotten."""
 
 
 class RunTerms(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
@@ -278,6 +280,8 @@ class QueuedRun(Run, frozen=True, tag="queued_run", omit_defaults=True, gc=False
     """True if the job queue has items that its steps have yielded."""
     is_rerun: bool = False
     """True if its journal has discarded entries: see `reruns`."""
+    is_forgotten: bool = False
+    """True if it is deleted as soon as it has ended: see `erasure`."""
 
     @property
     def incarnation(self) -> int:

@@ -82,7 +82,7 @@ def claim(
         overtook = start and isinstance(each.issued, Issued) and start.was_overtaken_by(each.issued)
         if isinstance(each, Operate):
             if overtook:
-                claimed.append(Operate(id_, each.what, each.who))
+                claimed.append(Operate(id_, each.what, each.who, forgets=each.forgets))
         elif overtook or (each.keyed_id == id_ and not is_reused) or (each.keyed_id and not (start and each.issued)):
             claimed.append(each.addressed_to(id_))
         elif each.keyed_id:

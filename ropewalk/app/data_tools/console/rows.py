@@ -18,6 +18,7 @@ from ropewalk.app.database.rows.forms import same, without_tags
 from ropewalk.app.database.rows.replaced_values import fields_before
 from ropewalk.app.database.store.keys import first_value
 from ropewalk.app.database.store.version_store import StoredVersion
+from ropewalk.app.database.transactions.deletions import CASCADE
 from ropewalk.app.database.transactions.expiry import EXPIRE
 from ropewalk.app.database.transactions.queue import moment_of
 from ropewalk.app.node.admin.table_views import RowHistory, row_history
@@ -215,7 +216,7 @@ def _head(view: RowView, asked: Asked) -> Markup:
 
 def _entry(view: RowView, asked: Asked, before: StoredVersion | None, version: StoredVersion) -> list[Child]:
     at = moment_of(version.time_ns)
-    command = {REPAIR: "Repair", EXPIRE: "Expiry", "": "Before the history began"}.get(
+    command = {REPAIR: "Repair", EXPIRE: "Expiry", CASCADE: "Cascade", "": "Before the history began"}.get(
         version.command, version.command
     )
     note = el("small", "The whole row: earlier values are not kept.") if _lacks_predecessor(before, version) else None

@@ -7,7 +7,7 @@
     the idempotency key of an enqueued command              by its checksum
     the records of repairs and imports                      partition 0, which runs their commands
     all keys of a replicated table                          in every partition
-    a link's open transaction                               in every partition
+    a link's open transaction, the pending deletions        in every partition
 
 Partitions migrate on their own, so their prefixes and generations may differ. Between them, a table or index is named
 by `Keyspace.id`, which is equal where their definitions are.
@@ -25,6 +25,7 @@ import msgspec
 from ropewalk.app.database.rows.definitions import IndexDefinition, StoredIndex, StoredTable, TableDefinition
 from ropewalk.app.database.store.keys import END, descending, first_value
 from ropewalk.app.database.store.schema import (
+    DELETIONS,
     GENERATION_BYTES,
     JOURNAL,
     OPEN_TRANSACTION,
@@ -109,11 +110,14 @@ class Placement:
         spaces += [Keyspace(REQUESTS, Content.REQUESTS, REQUESTS, "(request ids)")]
         spaces += [Keyspace(JOURNAL, Content.JOURNAL, JOURNAL, "(repairs and imports)")]
         spaces += [Keyspace(OPEN_TRANSACTION, Content.JOURNAL, OPEN_TRANSACTION, "(link)", is_replicated=True)]
+        spaces += [Keyspace(DELETIONS, Content.JOURNAL, DELETIONS, "(deletions)", is_replicated=True)]
         self.by_id = {each.id: each for each in spaces}
         self.by_prefix = {each.prefix: each for each in spaces}
         self.replicated = tuple(each.prefix for each in spaces if each.is_replicated and each.content is Content.ROWS)
         if any(each.table and each.table.schema.follows for each in spaces):
             self.replicated += (OPEN_TRANSACTION,)
+        if any(each.table and each.table.definition.referrers for each in spaces):
+            self.replicated += (DELETIONS,)
         self.by_first_value = {
             each.prefix
             for each in spaces

@@ -3,6 +3,7 @@
 A timer's key follows from its entry, so the two are written and deleted together. It has its row's partition key,
 so a split moves the two together. A timer whose index is gone does nothing, and `deploys.migrations` removes it.
 A timer with a large cascade deletes a part, and enqueues itself again. Meanwhile `expired_rows` hides the rest.
+Each of the `deletions` has such a timer too, which is due at once.
 
 Promise:    a row is never deleted before its time, and its deletion is a command like any other.
 Checked by: tests/app/database/constraints/
@@ -18,7 +19,8 @@ from ropewalk.app.database.store.keys import encode_key, first_value
 from ropewalk.app.database.store.overlay import Readable
 from ropewalk.app.database.store.schema import PREFIX_BYTES, Schema, prefix_of
 from ropewalk.app.database.transactions import queue
-from ropewalk.app.database.transactions.expired_rows import delete_step
+from ropewalk.app.database.transactions.deletions import CASCADE, Deletion, deletions_of
+from ropewalk.app.database.transactions.expired_rows import delete_step, deletion_step
 from ropewalk.app.database.transactions.transaction import Deferred, Transaction
 from ropewalk.app.errors import Refuse
 from ropewalk.errors import with_article
@@ -84,15 +86,35 @@ def expire(transaction: Transaction, json: bytes, is_enqueued: bool) -> bytes:
     for table in [transaction.table(each) for each in transaction.tables if each.name == timer.table]:
         for index in table.indexes:
             key = transaction.store.get(index.prefix + timer.entry) if index.definition.expires else None
-            if key and not delete_step(transaction, table, key):
+            if key and not delete_step(transaction, [(table, key)]):
                 _continue_later(transaction, table, index.prefix + timer.entry)
                 return b"null"
     transaction.commit()
     return b"null"
 
 
+def enqueue_step(transaction: Transaction, deletion: Deletion) -> None:
+    """Enqueue the next step of a deletion, in its row's partition."""
+    call = Call(CASCADE, msgspec.json.encode(deletion), first_value(deletion.key).hex())
+    key = queue.derived_key(transaction.now_ns(), call.arguments)
+    queue.write_derived(transaction, call.partition_key, key, msgspec.msgpack.encode(queue.Enqueued(call)))
+
+
+def continue_deletion(transaction: Transaction, json: bytes, is_enqueued: bool) -> bytes:
+    """Run the command `CASCADE`."""
+    if not is_enqueued:
+        raise Refuse("may_not", "Only its timer continues a deletion.", 403)
+    deletion = msgspec.json.decode(json, type=Deletion)
+    if deletion in deletions_of(transaction).pending and not deletion_step(transaction, deletion):
+        enqueue_step(transaction, deletion)
+    _update_all_timers(transaction)
+    return b"null"
+
+
 def table_of_timer(call: Call) -> str:
     """Return the name of the table whose row a timer deletes."""
+    if call.name == CASCADE:
+        return msgspec.json.decode(call.arguments, type=Deletion).referrer
     return msgspec.json.decode(call.arguments, type=_Arguments).table
 
 
@@ -114,10 +136,14 @@ def _check_not_begun(transaction: Transaction, table: StoredTable, timer: Expiry
         raise Deferred(f"This {table.definition.name} has just expired, and is being deleted.")
 
 
-def _continue_later(transaction: Transaction, table: StoredTable, entry: bytes) -> None:
+def _update_all_timers(transaction: Transaction) -> None:
     # Not `commit`, which checks references: in a cycle, an expired row dangles until a later step deletes it.
     for each in transaction.used_rows:
         if update_timers in each.definition.commit_hooks:
             update_timers(transaction, each)
+
+
+def _continue_later(transaction: Transaction, table: StoredTable, entry: bytes) -> None:
+    _update_all_timers(transaction)
     if (timer := timer_of(table, entry, has_begun=True)) is not None:
         queue.write_derived(transaction, *timer)

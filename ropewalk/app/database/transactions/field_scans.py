@@ -12,6 +12,7 @@ from typing import Any, Final
 from ropewalk.app.database.rows.definitions import StoredTable, fields_getter
 from ropewalk.app.database.rows.projections import Projection, whole_rows
 from ropewalk.app.database.store.overlay import pages
+from ropewalk.app.database.transactions.deletions import may_hide
 from ropewalk.app.database.transactions.row_reader import Keys
 from ropewalk.app.database.transactions.transaction import Transaction
 from ropewalk.app.errors import AppUsageError
@@ -28,7 +29,7 @@ def decoder_for(transaction: Transaction, table: StoredTable, fields: tuple[str,
 
     A command may have changed its rows in place, and an expired row is known only by the rows that it refers to.
     """
-    if transaction.id is not None or table.definition.expires_by:
+    if transaction.id is not None or may_hide(transaction, table.definition):
         return None
     if table.schema.backfill is not None or table.schema.unknown is not None or table.codec.encoding:
         return None

@@ -38,6 +38,7 @@ from ropewalk.app.database.store.totals import (
     group_of,
     sum_in,
 )
+from ropewalk.app.database.transactions.deletions import may_hide
 from ropewalk.app.database.transactions.expired_rows import expired_keys
 from ropewalk.app.database.transactions.row_reader import Keys, open_rows
 from ropewalk.app.database.transactions.transaction import UnreadableRow, ready_index
@@ -102,7 +103,7 @@ class RangeTotals:
 
     def _groups(self) -> Iterator[tuple[bytes, Total]]:
         """Yield each group that has visible rows in the range. A gap may divide a group in two."""
-        expired = self._expired() if self._table.definition.expires_by else {}
+        expired = self._expired() if may_hide(self._transaction, self._table.definition) else {}
         parts = (each for start, stop in self._ranges for each in self._stored(start, stop))
         for group, same in groupby(parts, lambda each: each[0]):
             total = _added(each for _, each in same)

@@ -8,6 +8,7 @@ from typing import Any
 
 from ropewalk.app.database.rows.definitions import IndexDefinition, StoredTable, TableDefinition
 from ropewalk.app.database.store.overlay import pages
+from ropewalk.app.database.transactions.deletions import may_hide
 from ropewalk.app.database.transactions.expired_rows import is_expired
 from ropewalk.app.database.transactions.transaction import CURRENT, Transaction, current, ready_index
 from ropewalk.app.errors import AppUsageError
@@ -60,6 +61,7 @@ class RowReader:
         self._transaction, self._table, prefix = open_rows(self._definition, self._index)
         start, stop, gaps = keys
         skipped, expires = len(prefix), bool(self._definition.expires_by)
+        cascades, deletions = bool(self._definition.cascades_from), None
         store, pacer = self._transaction.store, self._transaction.pacer
         is_frozen = is_loop and self._transaction.id is not None
         if self._selected is not None:
@@ -78,6 +80,9 @@ class RowReader:
                 else:
                     tracked = self._transaction.track(self._table, value)
                 row = tracked.row
+                # The loop's body may begin a deletion.
+                if cascades and (deletions is None or deletions is not self._transaction.deletions):
+                    expires, deletions = may_hide(self._transaction, self._definition), self._transaction.deletions
                 if row is None or (expires and is_expired(self._transaction, self._table, tracked.key)):
                     continue
                 if self._positions is not None:

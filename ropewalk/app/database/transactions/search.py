@@ -21,6 +21,7 @@ from ropewalk.app.database.key_placement.view import Pairs
 from ropewalk.app.database.rows.definitions import IndexDefinition, TableDefinition
 from ropewalk.app.database.store.keys import END, encode_key, first_value
 from ropewalk.app.database.store.overlay import pages
+from ropewalk.app.database.transactions.deletions import may_hide
 from ropewalk.app.database.transactions.row_reader import Keys, RowReader, open_rows
 from ropewalk.app.database.transactions.transaction import ready_index
 
@@ -212,8 +213,8 @@ def _entries_of(
 
 
 def _may_expire(term: Term) -> bool:
-    """Return True if the postings may have expired rows, which are deleted only later."""
-    return any(source.table.expires_by for source in term.sources)
+    """Return True if the postings may have hidden rows, which are deleted only later."""
+    return any(may_hide(open_rows(source.table, None)[0], source.table) for source in term.sources)
 
 
 def _first_values(key: bytes, count: int) -> bytes:

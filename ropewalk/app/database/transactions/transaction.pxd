@@ -15,6 +15,7 @@ cdef class Transaction:
     cdef public CommandOverlay store
     cdef public object tables, place, time_ns, line, id, caller, view, call, events, sent, enqueued, first_enqueued
     cdef public object origins, reason, migrated, seed, seeded_calls, home_key, inherited_bytes, expired_ns
+    cdef public object deletions, cascade_bytes
     cdef public bint has_ended
     cdef list _replaced
     cdef dict _rows, _detectors

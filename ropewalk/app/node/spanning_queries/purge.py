@@ -8,8 +8,13 @@ Checked by: tests/app/state_machine/spanning_commands/test_copies.py
 
 import asyncio
 from collections.abc import AsyncIterator
-from typing import cast
+from typing import Final, cast
 
+from ropewalk.app.database.store.schema import QUEUE, QUEUE_END
+from ropewalk.app.database.transactions.deletions import Deletion, stored_deletions
+from ropewalk.app.database.transactions.expiry import EXPIRE
+from ropewalk.app.database.transactions.inbox import is_tombstone
+from ropewalk.app.database.transactions.queue import ENQUEUED
 from ropewalk.app.state_machine.machine import AppMachine
 from ropewalk.app.state_machine.spanning_locks.lock_table import stored_locks
 from ropewalk.errors import NotAccepted
@@ -18,7 +23,10 @@ from ropewalk.runtime.node import Node
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.partition.purge import POLL_S
 from ropewalk.runtime.placed_partition import replica_of
+from ropewalk.runtime.retained_data import RetainedData
 from ropewalk.storage.read_levels import STRONG
+
+_ROWS_A_TURN: Final = 500
 
 
 async def wait_for_deliveries(node: Node) -> None:
@@ -29,6 +37,26 @@ async def wait_for_deliveries(node: Node) -> None:
         for receiver, number in sent.items():
             while replica.partition.mailbox.settled(receiver) < number:
                 await _pause(ends_s, f"{receiver} has not received the messages of {replica.log_name}")
+
+
+async def wait_for_cascades(node: Node) -> None:
+    """Wait until the large cascades that have begun so far have deleted their rows."""
+    for replica in filter(None, map(replica_of, node.partitions)):
+        await replica.read_snapshot(lambda _, __: None, level=STRONG)
+        pending, ends_s = _deletions(replica), asyncio.get_running_loop().time() + PATIENCE_S
+        while pending := pending & _deletions(replica):
+            await _pause(ends_s, f"The deletion of a row of {min(pending).table} is still cascading")
+
+
+async def waiting_commands(machine: AppMachine) -> list[RetainedData]:
+    """Count the enqueued commands and timers, which have their arguments."""
+    count, start = 0, QUEUE
+    while rows := machine.store.page(start, QUEUE_END, limit=_ROWS_A_TURN):
+        calls = (ENQUEUED.decode(row).call for _, row in rows)
+        count += sum(call.name != EXPIRE and not is_tombstone(call) for call in calls)
+        start = rows[-1][0] + b"\0"
+        await asyncio.sleep(0)
+    return [RetainedData("timers and enqueued commands", count)]
 
 
 async def wait_for_releases(node: Node) -> None:
@@ -46,6 +74,10 @@ async def _current_replicas(node: Node) -> AsyncIterator[tuple[LocalPartition, f
         if (replica := replica_of(partition)) is not None:
             await replica.read_snapshot(lambda _, __: None, level=STRONG)
             yield replica, asyncio.get_running_loop().time() + PATIENCE_S
+
+
+def _deletions(replica: LocalPartition) -> frozenset[Deletion]:
+    return stored_deletions(cast(AppMachine, replica.partition.machine).store)
 
 
 def _locks_without_row(replica: LocalPartition) -> set[tuple[int, int]]:

@@ -43,6 +43,7 @@ from ropewalk.app.database.store.overlay import Overlay
 from ropewalk.app.database.store.schema import KEY_EPOCH, ORIGIN, QUEUE, SCHEMA, SPLIT_PLAN, Schema, prefix_of
 from ropewalk.app.database.store.version_store import VersionStore
 from ropewalk.app.database.transactions import key_epochs, queue, retry_permits
+from ropewalk.app.database.transactions.deletions import CASCADE
 from ropewalk.app.database.transactions.expiry import EXPIRE, table_of_timer
 from ropewalk.app.database.transactions.history import record_versions
 from ropewalk.app.database.transactions.inbox import INBOX, ORDERED
@@ -400,7 +401,9 @@ class AppEvaluation:
                 return False
             if built_in(name, self.code) is None:
                 raise Parked("The deployed code doesn't define it.")
-            unknown = self._leader.applied.schema.tables.keys() - self.code.tables if name == EXPIRE else ()
+            unknown = (
+                self._leader.applied.schema.tables.keys() - self.code.tables if name in (EXPIRE, CASCADE) else ()
+            )
             if unknown and (table := table_of_timer(task.call)) in unknown:
                 raise Parked(f"The deployed code doesn't define the table {table}.")
         if task.is_fatal:

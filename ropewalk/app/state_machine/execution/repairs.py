@@ -24,7 +24,8 @@ from ropewalk.app.database.rows.replaced_values import all_replaced, fields_befo
 from ropewalk.app.database.store.overlay import Readable
 from ropewalk.app.database.store.schema import SCHEMA, decode_schema
 from ropewalk.app.database.store.version_store import VersionStore
-from ropewalk.app.database.transactions.expiry import EXPIRE, OF_JOURNAL, expire
+from ropewalk.app.database.transactions.deletions import CASCADE
+from ropewalk.app.database.transactions.expiry import EXPIRE, OF_JOURNAL, continue_deletion, expire
 from ropewalk.app.database.transactions.history import row_in
 from ropewalk.app.database.transactions.inbox import INBOX, dispatch
 from ropewalk.app.database.transactions.link_gate import SET_GATE, set_gate
@@ -201,6 +202,7 @@ def _expire(transaction: Transaction, json: bytes, is_enqueued: bool) -> bytes:
 BUILT_IN: Final = {
     REPAIR: BuiltInCommand(_repair, "a repair"),
     EXPIRE: BuiltInCommand(_expire, "the expiry of a row"),
+    CASCADE: BuiltInCommand(continue_deletion, "a large cascade"),
     INBOX: BuiltInCommand(dispatch, "the inbox"),
     ERASE_DELETED: BuiltInCommand(_erase_deleted, "a purge"),
     REPORT_MIRROR: BuiltInCommand(store_report, "the report of a mirror"),

@@ -16,7 +16,7 @@ from ropewalk.app.database.rows.field_schemas import row_schema
 from ropewalk.app.database.store.keys import END
 from ropewalk.app.database.store.overlay import scan
 from ropewalk.app.database.store.schema import GENERATION_BYTES
-from ropewalk.app.database.transactions.expired_rows import is_expired
+from ropewalk.app.database.transactions.expired_rows import is_hidden
 from ropewalk.app.database.transactions.transaction import Transaction, ready_index
 from ropewalk.app.errors import Refuse
 from ropewalk.app.state_machine.repairs.field_changes import FieldChanger, aware_fields
@@ -72,7 +72,7 @@ def preview(transaction: Transaction, step: PreviewRows) -> StepReply:
             fields = msgspec.json.decode(step.rows[position])
             key = bytes.fromhex(fields) if type(fields) is str else changer.key_of(fields)
             json, etag = read_row(inner, table, key)
-            if not etag or (table.definition.expires_by and is_expired(inner, table, key) and not step.deletes):
+            if not etag or (is_hidden(inner, table, key) and not step.deletes):
                 title = title_of(table, b"" if type(fields) is str else bytes(step.rows[position]))
                 return Refuse("not_found", f"{title} doesn't exist.")
             before[position] = key, json, etag
@@ -133,7 +133,7 @@ def _referrers(transaction: Transaction, step: FindReferrers) -> Iterator[tuple[
             start = ready_index(child, index).prefix + key
             for _, child_key in scan(transaction.store, start + first_key, start + END):
                 json, etag = read_row(transaction, child, child_key)
-                goes = index.cascades or (definition.expires_by and is_expired(transaction, child, child_key))
+                goes = index.cascades or is_hidden(transaction, child, child_key)
                 size = len(child_key) + len(json)
                 row = FoundRow(position, definition.name, child_key, etag, size, bool(json), not goes)
                 yield row, (number, child_key)

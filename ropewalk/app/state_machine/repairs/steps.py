@@ -20,7 +20,7 @@ from ropewalk.app.database.rows.codec import MARK
 from ropewalk.app.database.rows.definitions import StoredTable
 from ropewalk.app.database.rows.origins import remember
 from ropewalk.app.database.store.schema import GENERATION_BYTES
-from ropewalk.app.database.transactions.expired_rows import is_expired
+from ropewalk.app.database.transactions.expired_rows import is_hidden
 from ropewalk.app.database.transactions.queue import nanoseconds
 from ropewalk.app.database.transactions.transaction import Transaction
 from ropewalk.app.errors import Refuse
@@ -130,7 +130,7 @@ def _write_groups(transaction: Transaction, step: ApplyStep, reply: StepReply) -
         for row in () if refusal else group:
             table, (json, etag) = tables[row.table], before[row.position]
             if (fields := msgspec.json.decode(row.fields)) is not None:
-                if table.definition.expires_by and is_expired(inner, table, row.key):
+                if is_hidden(inner, table, row.key):
                     raise Refuse("row_changed", "It has expired since the preview.")
                 changer.assign(inner, inner.track(table, row.key), fields)
                 continue

@@ -38,6 +38,7 @@ from ropewalk.app.database.rows.row_tracking import TrackedRow
 from ropewalk.app.database.store.overlay import CommandOverlay
 from ropewalk.app.database.store.schema import QUEUE, SCHEMA, Schema, SchemaReport, decode_schema
 from ropewalk.app.database.transactions import queue
+from ropewalk.app.database.transactions.deletions import CASCADE
 from ropewalk.app.database.transactions.expiry import EXPIRE
 from ropewalk.app.database.transactions.history import change_of, history_too_large
 from ropewalk.app.database.transactions.link_gate import SET_GATE
@@ -460,8 +461,8 @@ class LockingRunner:
             if (prefetcher := coordinator.prefetchers.get(command)) is not None:
                 prefetcher.collect()
                 view.guesses = prefetcher.guesses
-        # A step of an expiry bounds its own work, and nobody could divide it further.
-        view.has_limits = call.name != EXPIRE
+        # A step of an expiry or a cascade bounds its own work, and nobody could divide it further.
+        view.has_limits = call.name not in (EXPIRE, CASCADE)
         view.guessed_pages = coordinator.guessed_pages
         transaction = (_StandInTransaction if view.stand_ins else Transaction)(
             CommandOverlay(view), record.tables, record.place, time_ns or record.time_ns, "", b"", caller, view

@@ -9,6 +9,8 @@ from sqlmodel import Field, SQLModel
 
 from ropewalk import App, Refuse
 from ropewalk.app import AppUsageError
+from ropewalk.app.database.transactions import references
+from tests.app.database.constraints.forum import delay_timers
 from tests.app.database.constraints.test_rules import Item, running
 from tests.app.test_deploys import machine_of
 
@@ -42,6 +44,20 @@ def test_foreign_keys_hold_in_both_directions(partitions):
         with pytest.raises(Refuse, match="referenced"):
             run(lambda: squads.__delitem__(7))
         run(lambda: squads.__delitem__(7), lambda: athletes.__delitem__(1))
+
+
+def test_a_large_cascade_of_a_foreign_key_is_hidden_when_its_command_returns(monkeypatch):
+    delay_timers(monkeypatch)
+    monkeypatch.setattr(references, "CASCADE_BYTES", 0)
+    topics = (app := App("a")).table(Topic)
+    with running(app) as (test, run):
+        run(lambda: [topics.add(Topic(id=n, parent=n // 3 if n else None)) for n in range(12)])
+        run(lambda: topics.add(Topic(id=20, related=11)))
+        assert run(lambda: topics.__delitem__(0), lambda: len(topics)) == 12
+        assert [(each.id, each.related) for each in test.rows(topics)] == [(20, None)]
+        assert test.next_due_in is not None
+        test.advance(days=9)
+        assert (test.next_due_in, len(test.rows(topics))) == (None, 1)
 
 
 def test_a_stored_row_that_breaks_a_foreign_key_stays_and_is_named():

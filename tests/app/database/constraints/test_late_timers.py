@@ -69,8 +69,6 @@ def test_a_cascade_that_is_too_large_for_a_command_expires(partitions, replicate
         run(lambda: holds.add(Hold(0, "a", SOON)))
         for part in range(8):
             run(lambda part=part: [extras.add(Extra(f"{part}{n:1500}", 0)) for n in range(50)])
-        with pytest.raises(Refuse, match="too_large"):
-            run(lambda: holds.__delitem__(0))
         test.advance(minutes=1)
         assert (stored(test), timers(test)) == (0, 0)
 
