@@ -91,7 +91,7 @@ SUPERVISORS = {
     "ropewalk/app/state_machine/deploys/migrations.py::_fill",
     "ropewalk/app/state_machine/deploys/migrations.py::_index_page",
     "ropewalk/app/state_machine/deploys/migrations.py::_convert_page",
-    "ropewalk/app/state_machine/deploys/page_conversion.py::PageConverter._migrated",
+    "ropewalk/app/state_machine/deploys/page_conversion.py::PageConverter._converted_together",
     "ropewalk/app/callables/calls/sealed_replies.py::sealed",
     "ropewalk/app/database/transactions/transaction.py::Transaction.run_nested",
     "ropewalk/app/database/rows/encodings.py::FieldEncodings.encode",

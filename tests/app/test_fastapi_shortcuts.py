@@ -354,7 +354,6 @@ def test_routes_that_cannot_be_read_keep_fastapis_path(monkeypatch):
 
 
 def test_a_limit_on_bodies_holds():
-    pytest.importorskip("fastapi", minversion="0.168")
     api = program(include={"max_body_size": 8})
 
     responses = exchange(api, REQUESTS[:2])

@@ -122,7 +122,7 @@ class Shortcuts:
         inspected = [(self._router, list(self._router.routes))]
         try:
             shortcuts = dict(_shortcuts_in(self._router, inspected))
-        except Exception:
+        except (AttributeError, LookupError, TypeError, ValueError):
             LOG.debug("The routes of this FastAPI can't be read, so its router gets all requests.", exc_info=True)
             shortcuts = {}
         self._shortcuts, self._inspected = shortcuts, inspected
