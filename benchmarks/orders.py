@@ -106,6 +106,12 @@ def report_by_values(below: int) -> int:
 
 
 @app.query
+def report_by_sql(statement: str) -> list[list[str]]:
+    """Return the rows of a statement, with each value as text."""
+    return [list(map(str, row)) for row in app.sql(statement)]
+
+
+@app.query
 def dashboard() -> dict[str, tuple[int, int]]:
     """Return the number and the cents of the orders in each state, from the totals."""
     return {each.key[0]: (each.count, int(each.sums["euros"] * 100)) for each in by_state.find().groups()}

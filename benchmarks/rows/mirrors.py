@@ -1,14 +1,13 @@
-"""`ropewalk mirror` to SQLite: its lag under load, a report on it, and the memory of its first copy."""
+"""`ropewalk mirror` to SQLite: its lag under load, and the memory of its first copy."""
 
 import itertools
 import sqlite3
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, closing, contextmanager
-from decimal import Decimal
 from pathlib import Path
 from statistics import median
 
@@ -16,12 +15,10 @@ import numpy as np
 
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.serving import ROOT, Served, served
-from ropewalk.app.data_tools.sql.queries import open_answer
 
 _CUSTOMERS = 10_000
 _ROWS = 1_000_000
 _ROWS_A_COMMAND = 1_000
-_SUM = "SELECT sum(amount) FROM Invoice"
 
 
 def run_lag(setting: Setting) -> Result:
@@ -47,31 +44,6 @@ def run_lag(setting: Setting) -> Result:
     details = {"p50_ms": median(lags) * 1e3, "commands_per_s": load.result().per_second, "full_rate_per_s": full}
     p99 = float(np.percentile(lags, 99, method="higher"))
     return Result([Measure("mirror: lag at half the full rate, p99", "s", p99, False, 1, 0.2, details=details)])
-
-
-def run_sum(setting: Setting) -> Result:
-    """Compare the exact sum of `ropewalk sql` with the app's query. Neither includes the start of a process."""
-    file, count = setting.folder / "mirror.db", setting.scale.count(_ROWS)
-
-    def exact() -> object:
-        with open_answer(file, _SUM) as answer:
-            return next(answer.rows)[0]
-
-    with _server(setting, "invoices") as server:
-        fill_invoices(setting, server, 0, count)
-        with running_mirror(server, file), closing(sqlite3.connect(file)) as database:
-            ways: list[Callable[[], object]] = [
-                lambda: server.post("/queries/total", {}, {"Ropewalk-Deadline": "60"})["answer"],
-                exact,
-                lambda: round(database.execute(_SUM).fetchall()[0][0], 2),
-            ]
-            rounds = [[_timed(way) for way in ways] for _ in range(setting.scale.rounds)]
-    if len(totals := {total for each in rounds for total, _ in each}) != 1:
-        raise AssertionError(f"The sums differ: {totals}")
-    app_ms, exact_ms, float_ms = (median(ms for _, ms in way) for way in zip(*rounds, strict=True))
-    name = f"mirror: an exact sum of {count:,} decimals, against the app's query"
-    details = {"app_ms": app_ms, "mirror_ms": exact_ms, "floating_point_ms": float_ms}
-    return Result([Measure(name, "times as fast", app_ms / exact_ms, must=20, aim=100, details=details)])
 
 
 def run_memory(setting: Setting) -> Result:
@@ -111,8 +83,3 @@ def fill_invoices(setting: Setting, server: Served, start: int, stop: int) -> No
     for first in range(start, stop, _ROWS_A_COMMAND):
         server.post("/commands/bill", {"start": first, "stop": min(stop, first + _ROWS_A_COMMAND)})
     setting.tell(f"{stop:,} rows")
-
-
-def _timed(total: Callable[[], object]) -> tuple[Decimal, float]:
-    began_s = time.perf_counter()
-    return Decimal(str(total())), (time.perf_counter() - began_s) * 1e3

@@ -1,11 +1,13 @@
-"""Reports on `benchmarks.orders` that don't scan the app: by `ropewalk sql`, and from the totals of an index."""
+"""Reports on `benchmarks.orders`: by `app.sql`, by `ropewalk sql`, and from the totals of an index."""
 
 import asyncio
-import os
+import itertools
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack
 from functools import partial
 from statistics import median
@@ -16,7 +18,7 @@ from benchmarks.measures import Measure, Result, Setting
 from benchmarks.order_callers import AppCaller, SqlCaller, calling
 from benchmarks.order_servers import PATIENT, fill_app, filled_postgresql, imported, started, wait_for_pass
 from benchmarks.people import check
-from benchmarks.serving import ROOT
+from benchmarks.serving import ROOT, Served
 from ropewalk.advice.measurement.postgresql import address
 
 _LAST_RELEASE = 4
@@ -24,6 +26,106 @@ _GROUP_BY = "SELECT state, count(*), (sum(euros) * 100)::bigint FROM orders GROU
 _CALLERS = 64
 _COMMANDS = 4_000
 """The commands of one kind in a round."""
+
+_REPORTS = {
+    "a sum": "SELECT sum(euros) FROM {orders} WHERE id < {rows}",
+    "by state": "SELECT state::text, count(*), sum(euros) FROM {orders} WHERE id < {rows} GROUP BY 1 ORDER BY 1",
+    "the best ten customers": (
+        "SELECT customer, sum(euros) FROM {orders} WHERE id < {rows} GROUP BY 1 ORDER BY 2 DESC LIMIT 10"
+    ),
+    "tax, with a filter on text": "SELECT sum(euros * 1.19) FROM {orders} WHERE id < {rows} AND number LIKE '%7'",
+    "units from nested lines": (
+        "SELECT {sku}, sum({units}) FROM {orders}, {lines} WHERE id < {rows} GROUP BY 1 ORDER BY 1"
+    ),
+}
+"""Each leaves out the orders that the callers add, so that both sides have the same result."""
+
+_OUR_NAMES = {"orders": '"Order"', "lines": "unnest(lines) AS each(line)", "sku": "line.sku", "units": "line.units"}
+_THEIR_NAMES = {
+    "orders": "orders",
+    "lines": "jsonb_array_elements(lines) AS line",
+    "sku": "line->>'sku'",
+    "units": "(line->'units')::int",
+}
+
+
+def run_reports(setting: Setting, *, rows: int) -> Result:
+    """Compare five reports by `app.sql` with PostgreSQL's, both under load, and measure what they cost commands."""
+    rows = setting.scale.count(rows)
+    fill_app(setting, rows)
+    statements = {name: each.format(rows=rows, **_OUR_NAMES) for name, each in _REPORTS.items()}
+    with started(setting, 0) as server:
+
+        def ours(name: str) -> Any:
+            return server.post("/queries/report_by_sql", {"statement": statements[name]}, PATIENT)["answer"]
+
+        def loop() -> None:
+            check(server.post("/queries/report", {"below": rows}, {"Ropewalk-Deadline": "300"})["answer"], total)
+
+        total = sum(range(rows))
+        with calling(partial(AppCaller, server.url), rows) as traffic:
+            setting.tell("the first report")
+            first_s = _took_s(partial(ours, "a sum"))
+            results = {name: ours(name) for name in _REPORTS}
+            ours_ms = {name: _median_ms(setting, partial(ours, name)) for name in _REPORTS}
+            setting.tell("a loop in Python")
+            loop_s = _took_s(loop)
+        check(traffic.refusals, [])
+        alone, beside = _command_rates(setting, server, rows, [partial(ours, name) for name in _REPORTS])
+    with filled_postgresql(setting, rows) as database, calling(partial(SqlCaller, address(setting.folder)), rows):
+
+        def theirs(name: str) -> Any:
+            return [list(map(str, row)) for row in database.execute(_REPORTS[name].format(rows=rows, **_THEIR_NAMES))]
+
+        check({name: theirs(name) for name in _REPORTS}, results)
+        theirs_ms = {name: _median_ms(setting, partial(theirs, name)) for name in _REPORTS}
+
+    def compared(subject: str, our_ms: float, their_ms: float, **limits: Any) -> Measure:
+        name, details = f"{rows:,} orders, {subject}, against PostgreSQL", {"ours_ms": our_ms, "theirs_ms": their_ms}
+        return Measure(name, "times as fast", their_ms / our_ms, details=details, **limits)
+
+    first = f"{rows:,} orders, the first report by app.sql after a start, for each row"
+    commands = f"{rows:,} orders, commands a second while reports repeat, against none"
+    rates = {"with_reports_per_s": beside, "without_per_s": alone}
+    return Result(
+        [
+            compared("five reports by app.sql", sum(ours_ms.values()), sum(theirs_ms.values()), must=1.5, aim=4),
+            *(compared(f"{name} by app.sql", ours_ms[name], theirs_ms[name]) for name in _REPORTS),
+            Measure(first, "µs", first_s / rows * 1e6, False, must=7, aim=2),
+            Measure(commands, "times", beside / alone, must=0.7, aim=0.9, details=rates),
+            compared("a sum by a loop in Python", loop_s * 1e3, theirs_ms["a sum"]),
+        ]
+    )
+
+
+def _command_rates(
+    setting: Setting, server: Served, rows: int, reports: list[Callable[[], object]]
+) -> tuple[float, float]:
+    """Return the full rate of commands without reports, and while those follow each other without a pause."""
+
+    def rate() -> float:
+        return server.load("order_states.lua", setting.scale.seconds, {"rows": rows}).per_second
+
+    def repeat() -> None:
+        for report in itertools.cycle(reports):
+            if is_over.is_set():
+                return
+            report()
+
+    alone, beside, is_over = [], [], threading.Event()
+    for _ in range(setting.scale.rounds):
+        setting.tell("commands")
+        alone.append(rate())
+        reports[0]()
+        is_over.clear()
+        with ThreadPoolExecutor(1) as pool:
+            repeating = pool.submit(repeat)
+            try:
+                beside.append(rate())
+            finally:
+                is_over.set()
+        repeating.result()
+    return median(alone), median(beside)
 
 
 def run_sql(setting: Setting, *, rows: int) -> Result:
@@ -34,10 +136,9 @@ def run_sql(setting: Setting, *, rows: int) -> Result:
     with started(setting, _LAST_RELEASE) as server:
         command = [sys.executable, "-m", "ropewalk", "sql", "--url", server.url, "--csv", "--raw"]
         command.append(f'SELECT sum(cents) FROM "Order" WHERE id < {rows}')
-        environment = {**os.environ, "XDG_CACHE_HOME": str(setting.folder / "cache")}
 
         def report() -> None:
-            done = subprocess.run(command, cwd=ROOT, env=environment, stdout=subprocess.PIPE, check=True)
+            done = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, check=True)
             check(int(done.stdout.split()[-1]), sum(range(rows)))
 
         setting.tell("the first copy")

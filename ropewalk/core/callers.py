@@ -16,7 +16,7 @@ import msgspec
 M = TypeVar("M")
 
 Permission = Literal[
-    "public", "monitor", "browse", "read", "write", "work", "operate", "audit", "peer", "backup", "admin"
+    "public", "monitor", "browse", "read", "write", "work", "operate", "audit", "peer", "sql", "backup", "admin"
 ]
 """The permission that an operation needs."""
 
@@ -43,6 +43,7 @@ ROLES_WITH: Final[Mapping[Permission, frozenset[str]]] = {
     "operate": frozenset({ADMIN, "operator"}),
     "audit": frozenset({ADMIN, "auditor"}),
     "peer": frozenset({ADMIN, NODE}),
+    "sql": frozenset({ADMIN, "sql", "backup"}),
     "backup": frozenset({ADMIN, "backup"}),
     "admin": frozenset({ADMIN}),
 }

@@ -92,7 +92,7 @@ _PARAMETER: Final = "{"
 _READING: Final = ("GET", "OPTIONS")
 """Methods that change nothing, so that pages of other web sites may use them."""
 
-_OF_OPERATORS: Final = ("backup", "admin")
+_OF_OPERATORS: Final = ("sql", "backup", "admin")
 _CALLS: Final = ("commands", "queries", "job-runs", "workflow-runs")
 """The first path segments of a service's own functions, which are open without access control."""
 

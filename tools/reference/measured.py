@@ -32,7 +32,7 @@ SUBJECTS: Final = (
         "Apps and services",
         "app app-reads app-served app-connect app-calls app-pages app-live counters workers access "
         "archive-cost archive-lag archive-memory "
-        "repair mirror-lag mirror-sum mirror-memory mirror-refresh link link-migrations link-memory "
+        "repair mirror-lag mirror-memory mirror-refresh link link-migrations link-memory "
         "subscriber-backlog no-subscribers kafka keyed messages webhooks locks overload",
         "wrk sends commands over 64 connections, each with an `Idempotency-Key`, to servers that are loaded in turn. "
         "The app moves credits between Pydantic rows and holds seats. Its peer is the same application on FastAPI, "
@@ -85,13 +85,15 @@ SUBJECTS: Final = (
     ),
     Subject(
         "Migrations and reports under load",
-        "row-conversion migrations migrations-million migrations-partitions conversion report-sql",
+        "row-conversion migrations migrations-million migrations-partitions conversion reports report-sql",
         "An order has one to four nested lines, a unique index and a plain one. Four releases are deployed in turn, "
         "once each, and the conversion starts with `--check-rows sample`. Meanwhile callers read by key, look up by "
         "the unique index and insert, 100 times a second each, without retries. A latency counts from the time at "
         "which its call was due. PostgreSQL keeps the lines as `jsonb`, updates 500 rows at a time, and is called "
         "directly, without HTTP. The report adds up all orders: in a loop over rows, by `values`, or by the whole "
-        "command `ropewalk sql`, whose first run copies the rows. Rewritten rows are counted among 1,000, by their "
+        "command `ropewalk sql`, whose first run copies the rows. The five reports by `app.sql` are compared by the "
+        "sum of their times. Commands beside them change random orders, over 64 connections. "
+        "Rewritten rows are counted among 1,000, by their "
         "stored bytes. The p99 without a deploy covers the first three seconds after a start, so it is higher than "
         "that of a warm process. A single partition's rows were written straight into its store.",
     ),
@@ -337,6 +339,14 @@ HEADLINES: Final = (
         "Workflows of three steps, many at once", "runs/s", "DBOS", "workflows: three steps, against DBOS at its best"
     ),
     Headline(
+        "Five reports in SQL on a million orders, under load",
+        "ms",
+        "PostgreSQL 15",
+        Figure("1,000,000 orders, five reports by app.sql, against PostgreSQL", "ours_ms"),
+        Figure("1,000,000 orders, five reports by app.sql, against PostgreSQL", "theirs_ms"),
+        is_required=False,
+    ),
+    Headline(
         "The payments ledger, in batches of 8,190",
         "transfers/s",
         "PostgreSQL 15",
@@ -377,14 +387,14 @@ HEADLINES: Final = (
         Figure("PostgreSQL, 1,000,000 orders, a conversion: duration"),
     ),
     Headline(
-        "A query that reads a million orders, under load",
+        "A Python loop over a million orders instead of SQL, under load",
         "s",
         "PostgreSQL 15",
         Figure("1,000,000 orders, a report: duration"),
         Figure("PostgreSQL, 1,000,000 orders, a report: duration"),
     ),
     Headline(
-        "The same query, for two fields with `values`",
+        "The same loop, for two fields with `values`",
         "s",
         "PostgreSQL 15",
         Figure("1,000,000 orders, a report by values: duration"),

@@ -137,6 +137,12 @@ def run_statement(
         return attempt()
 
 
+def description_of(table: StoredTable, schemas: Collection[TableSchema], *, is_outside: bool) -> CreateTable:
+    """Describe the copy of a table that has these schemas in its partitions."""
+    unknown = {path for each in schemas if each.unknown for path in each.unknown.fields if "." not in path}
+    return table_for(table.definition, _private_fields(table, schemas) if is_outside else (), unknown)
+
+
 @contextmanager
 def _process_in_turn(code: Registry, transaction: Transaction, *, is_outside: bool) -> Iterator[SqlProcess]:
     """Yield the process for a query. Any error but a refusal ends the run, even if the app catches it."""
@@ -164,10 +170,10 @@ def _process_in_turn(code: Registry, transaction: Transaction, *, is_outside: bo
 def _update(process: SqlProcess, transaction: Transaction, table: StoredTable, *, is_outside: bool) -> None:
     """Bring a table's copy to the query's moment."""
     definition, sources = table.definition, _sources_of(transaction, table)
-    schemas = [table.schema, *(each.table.schema for each in sources)]
-    unknown = {path for each in schemas if each.unknown for path in each.unknown.fields if "." not in path}
-    hidden = _private_fields(table, schemas) if is_outside else set()
-    description, partitioning = table_for(definition, hidden, unknown), (transaction.place.partitioning, len(sources))
+    description = description_of(
+        table, [table.schema, *(each.table.schema for each in sources)], is_outside=is_outside
+    )
+    partitioning = transaction.place.partitioning, len(sources)
     copy = process.tables.get(definition.name)
     if copy is None or (copy.description, copy.partitioning) != (description, partitioning):
         process.change(description)
@@ -176,6 +182,7 @@ def _update(process: SqlProcess, transaction: Transaction, table: StoredTable, *
     for key in expired_keys(transaction, table) if may_hide(transaction, definition) else ():
         number = 0 if len(sources) == 1 else cast(QueryView, transaction.view).owner(table.prefix + key)
         expired[number].add(sources[number].table.prefix + key)
+    hidden = {*description.left_out} if is_outside else set()
     for number, source in enumerate(sources):
         _PartitionUpdate(process, transaction, table, source, number, expired[number], hidden).run(copy)
 

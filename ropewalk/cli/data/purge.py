@@ -9,6 +9,7 @@ from typing import Final
 
 import click
 
+from ropewalk.app.data_tools.sql.cache import remove_unused_entries
 from ropewalk.cli_toolkit.client import CommandClient, Json, json_with, print_result, with_client
 
 _PURGED: Final = json_with(partitions=[json_with(partition=str, trimmed=int, nodes=[str], blobs_kept=int)])
@@ -47,6 +48,7 @@ def purge(client: CommandClient, *, before: str, as_json: bool) -> None:
     It needs an admin's key, or without --access the local key. All nodes must be up.
     They go on serving. This can't be undone.
     """
+    remove_unused_entries()
     purged = client.post("/access/purge", {"before": before}, _PURGED, within_s=_WAIT_S)
     lines = [line for each in purged["partitions"] for line in _described(each)]
     if any(each.get("kept") for each in purged["partitions"]):

@@ -8,7 +8,7 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from functools import partial
-from typing import Final
+from pathlib import Path
 
 import click
 import msgspec
@@ -16,7 +16,7 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn
 
 from ropewalk.app.data_tools.cli.mirror_reporter import MirrorReporter
 from ropewalk.app.data_tools.sql.addresses import id_and_name, target_opener
-from ropewalk.app.data_tools.sql.cache import cache_entry
+from ropewalk.app.data_tools.sql.cache import blobs_folder
 from ropewalk.app.data_tools.sql.changes import ChangeReader
 from ropewalk.app.data_tools.sql.mirror_run import REFRESH_S, Mirror, MirrorRun, NoteCondition
 from ropewalk.app.data_tools.sql.status import OtherApp
@@ -24,7 +24,6 @@ from ropewalk.app.data_tools.sql.system_mirror import SystemMirror
 from ropewalk.app.data_tools.sql.target import OtherMirror
 from ropewalk.app.state_machine.execution.mirror_reports import MirrorCondition
 from ropewalk.cli_toolkit.client import NotDone, client_options, open_command_client, print_result
-from ropewalk.cli_toolkit.options import stacked
 from ropewalk.cli_toolkit.progress import ProgressLines
 from ropewalk.cli_toolkit.registry import INSTALLED, load_part
 from ropewalk.cli_toolkit.tables import moment
@@ -34,11 +33,6 @@ from ropewalk.net.urls import without_password
 from ropewalk.runtime.operations import BYTES
 from ropewalk.runtime.system_tables import SystemTables
 from ropewalk.storage.backup_format import Head, SnapshotsRequest, StepRequest
-
-mirror_options: Final = stacked(
-    click.option("--private", "with_private", is_flag=True, help="Include private fields and secrets."),
-    client_options,
-)
 
 
 class Mirrored(msgspec.Struct, frozen=True):
@@ -71,7 +65,8 @@ class Mirrored(msgspec.Struct, frozen=True):
 @click.option("--replace", is_flag=True, help="With --once: overwrite a mirror that has other data of this name.")
 @click.option("--forget", is_flag=True, help="Tell the app that this mirror has stopped for good. Its tables stay.")
 @click.option("--app", metavar="NAME", help="Which app, if several run together.")
-@mirror_options
+@click.option("--private", "with_private", is_flag=True, help="Include private fields and secrets.")
+@client_options
 def mirror(
     *,
     to: str,
@@ -176,9 +171,13 @@ def open_run(
     *,
     with_private: bool,
     with_followed: bool = False,
+    blobs: Path | None = None,
     note: NoteCondition = lambda _: None,
 ) -> Iterator[MirrorRun]:
-    """Connect to a node for the mirror at `to`. An error in the block ends the command with its exit code."""
+    """Connect to a node for the mirror at `to`. An error in the block ends the command with its exit code.
+
+    A system's downloaded files are kept in `blobs`, or else in the user's cache.
+    """
 
     @contextmanager
     def download(step: StepRequest | SnapshotsRequest | None) -> Iterator[Iterator[bytes]]:
@@ -197,7 +196,7 @@ def open_run(
             reader,
             name=name,
             system=_tables_of(name),
-            cache=cache_entry(id_and_name(to)[0], suffix=".blobs"),
+            cache=blobs or blobs_folder(id_and_name(to)[0]),
             with_private=with_private,
             on_news=display.news,
             on_progress=display.progress,

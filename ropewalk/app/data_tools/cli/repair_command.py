@@ -27,6 +27,7 @@ from msgspec.structs import replace
 from rich.progress import Progress
 
 from ropewalk.app.data_tools.cli.row_input import file_options, read_file, retried, warn
+from ropewalk.app.data_tools.cli.sql_session import SqlSession
 from ropewalk.app.data_tools.exports.etags import etags_file, read_etags
 from ropewalk.app.data_tools.imports.row_files import Row, RowReader
 from ropewalk.app.database.limits import REPAIR_UNDO_DAYS
@@ -71,9 +72,9 @@ _WHOLE_SHARE: Final = 2 / 3
 
 _PREVIEW_LINES: Final = 10
 _VALUE_CHARS: Final = 80
-_VOLATILE: Final = re.compile(
-    r"(?i)random|'now'|'subsec|current_(date|time)|(date|time|julianday|unixepoch)\s*\(\s*\)"
-)
+_VOLATILE: Final = re.compile(r"(?i)random|(uuid\w*|now|today|transaction_timestamp)\s*\(|current_(date|time|local)")
+_FLOAT_DIGITS: Final = 12
+"""A float that needs more digits is rounded or noisy, as a third is."""
 
 _OF_ALL: Final = {"app", "who", "url", "as_json"}
 _OF_CHANGES: Final = {"table", "reason", "deletes", "dry_run", "yes", "again", "renamed", "ignored", "zone"}
@@ -186,7 +187,8 @@ def repair(
                 if earlier and request.statement and not request.deletes and not again:
                     _refuse_second_run(earlier[0], dry_run=dry_run)
                 plan = RepairPlan(database, send, PlanState(described, request.deletes, source=source))
-                _fill(plan, request, url, app)
+                with SqlSession(url, [app] if app else [], with_private=request.with_private) as session:
+                    _fill(plan, request, session)
                 preview = plan.preview()
                 report.preview(plan, preview, is_final=dry_run or not preview.rows, asks=not yes)
                 if preview.rows:
@@ -293,7 +295,7 @@ def _refuse_second_run(id_: str, *, dry_run: bool) -> None:
     )
 
 
-def _fill(plan: RepairPlan, request: _Request, url: str, app: str | None) -> None:
+def _fill(plan: RepairPlan, request: _Request, session: SqlSession) -> None:
     """Read the request's rows into a plan, and complete it."""
     state, table = plan.state, plan.state.table
     state.rules = ValueRules(table.aware_fields, is_utc=request.file is None)
@@ -325,7 +327,7 @@ def _fill(plan: RepairPlan, request: _Request, url: str, app: str | None) -> Non
             yield row.line, row.arguments, row.problem
 
     if request.file is None:
-        count = plan.add(noted(_selected(request, reader, url, app)))
+        count = plan.add(noted(_selected(request, reader, session)))
     else:
         with Progress(console=error_console(), transient=True, disable=not error_console().is_terminal) as progress:
             count = plan.add(noted(read_file(request.file, reader, request.encoding, progress)))
@@ -333,7 +335,7 @@ def _fill(plan: RepairPlan, request: _Request, url: str, app: str | None) -> Non
     if etags and not request.overwrite:
         plan.skip_changed(read_etags(etags))
     if request.statement and count:
-        again = (row.arguments for row in _selected(request, reader, url, app))
+        again = (row.arguments for row in _selected(request, reader, session))
         plan.confirm(again, may_differ=bool(_VOLATILE.search(request.statement)))
     _run(plan.complete(), "Finding cascades", None)
 
@@ -352,25 +354,19 @@ def _check_columns(row: Row, table: TableDescription, *, may_be_stale: bool) -> 
         )
 
 
-def _selected(request: _Request, reader: RowReader, url: str, app: str | None) -> Iterator[Row]:
-    # Only a statement needs the mirror, which is slow to import.
-    from ropewalk.app.data_tools.cli.sql_command import updated_copy
-    from ropewalk.app.data_tools.sql.decimals import EXACT_WAYS, rounding_check
-    from ropewalk.app.data_tools.sql.queries import open_answer
+def _selected(request: _Request, reader: RowReader, session: SqlSession) -> Iterator[Row]:
+    with session.answer(request.statement or "", with_zones=True) as answer:
+        yield from reader.selected(answer.columns, answer.rows, _check_float)
 
-    def check_float(name: str, value: float) -> None:
-        if is_doubtful(value):
-            raise click.ClickException(
-                f"Floating point gives {value!r} for `{name}`, which may be wrong. {EXACT_WAYS} Or use round(x, 2) "
-                "for a small amount, or give the values with --file. Nothing was changed."
-            )
 
-    copy = updated_copy(url, app, with_private=request.with_private)
-    with open_answer(copy, request.statement or "", with_zones=True) as answer:
-        if answer.warning:
-            raise click.ClickException(f"{answer.warning} Nothing was changed. Correct the query, or use --file.")
-        is_doubtful = rounding_check(request.statement or "")
-        yield from reader.selected(answer.columns, answer.rows, check_float)
+def _check_float(name: str, value: float) -> None:
+    """End the command if a float, such as a quotient, may not be the decimal or integer that is meant."""
+    shown = float(f"{value:.15g}")
+    if abs(value) >= 10**_FLOAT_DIGITS or shown not in (float(f"{value:.{_FLOAT_DIGITS}g}"), round(value, 2)):
+        raise click.ClickException(
+            f"Floating point gives {value!r} for `{name}`, which may be wrong. Sums and products of decimals are "
+            "exact. Use round(x, 2) on a small quotient, or give the values with --file. Nothing was changed."
+        )
 
 
 def _warn_of_copies(send: Callable[[FindCopies], StepReply], table: str, plan: RepairPlan | None) -> None:

@@ -1,9 +1,11 @@
-"""`ropewalk sql`: statements on a private mirror in the user's cache folder.
+"""`ropewalk sql`: a prompt for statements, and their results as a table, CSV or JSON.
 
 Checked by: tests/app/data_tools/sql/test_commands.py
 """
 
 import os
+import re
+import sqlite3
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -11,7 +13,6 @@ from decimal import Decimal
 from functools import partial
 from importlib import import_module
 from itertools import islice
-from math import inf
 from pathlib import Path
 from typing import Any, Final
 
@@ -19,28 +20,21 @@ import click
 import msgspec
 from click.core import ParameterSource
 
-from ropewalk.app.data_tools.cli.mirror_command import mirror_options, open_run
+from ropewalk.app.data_tools.cli.sql_session import SqlAnswer, SqlSession
 from ropewalk.app.data_tools.imports.csv_records import export_cell
-from ropewalk.app.data_tools.sql.cache import cache_entry, remove_entry
-from ropewalk.app.data_tools.sql.queries import SqlAnswer, open_answer, split_statements, tables_query
-from ropewalk.app.data_tools.sql.sqlite import open_sqlite
-from ropewalk.app.data_tools.sql.status import OtherApp
+from ropewalk.app.data_tools.sql.stand_ins import is_short
+from ropewalk.app.database.reports.columns import SCHEMA_STATEMENT
+from ropewalk.cli_toolkit.client import client_options
 from ropewalk.cli_toolkit.tables import layout, moment
 from ropewalk.cli_toolkit.terminal import open_console, reporting, say, say_document
 from ropewalk.text.decoding import decode
 from ropewalk.text.spreadsheet_cells import marked
 
-_COPY_VERSION: Final = 2
-"""Part of a private copy's name. Those of version 1 don't know their enums' values and nested decimals."""
-
 _PAGE_ROWS: Final = 1_000
 _JSON: Final = msgspec.json.Encoder(decimal_format="number")
 _HELP: Final = "End a statement with a semicolon. Also: .tables, .schema, .quit"
-_SHORTCUTS: Final = {
-    ".tables": "SELECT label AS name FROM ({}) ORDER BY label",
-    ".schema": 'SELECT label AS "table", c.name AS "column", c.type '
-    "FROM ({}) t, pragma_table_info(t.name, t.app) c ORDER BY label, c.cid",
-}
+_TABLES: Final = ".tables"
+_COMMENT: Final = re.compile(r"--[^\n]*|/\*.*?\*/", re.DOTALL)
 
 
 @click.command()
@@ -57,7 +51,8 @@ _SHORTCUTS: Final = {
 @click.option(
     "--app", "apps", metavar="NAME", multiple=True, help="Which app, if several run together. Repeat it to join them."
 )
-@mirror_options
+@click.option("--private", "with_private", is_flag=True, help="Include private fields and secrets.")
+@client_options
 def sql(
     *,
     statement: str | None,
@@ -69,10 +64,11 @@ def sql(
     url: str,
     as_json: bool,
 ) -> None:
-    """Query an app's or a system's tables in SQLite's dialect.
+    """Query an app's or a system's tables in DuckDB's dialect.
 
-    It brings a private copy in ~/.cache/ropewalk/sql up to date, and reads that. Sums of decimals are exact. Without
-    a statement it shows a prompt, or reads standard input. It needs the permission `backup`.
+    Sums, products and comparisons of decimals are exact. Without a statement it shows a prompt, or reads standard
+    input. The app's node runs a statement, which needs the permission `sql`. For a system, several apps or
+    --private, the command downloads a temporary copy, which needs the permission `backup`.
     """
     if as_csv and as_json:
         raise click.UsageError("Use either --csv or --json.")
@@ -83,34 +79,40 @@ def sql(
         raise click.UsageError("--mirror reads a file as it is. Leave out --url, --app and --private.")
     show = _print_json if as_json else partial(_print_csv, raw=raw) if as_csv else _print_table
 
-    def current_file() -> Path | dict[str, Path]:
-        copies = {app: updated_copy(url, app, with_private=with_private) for app in apps}
-        return mirror or copies or updated_copy(url, None, with_private=with_private)
-
     def run(statements: list[str]) -> None:
-        file = current_file()
-        for each in statements:
-            with (
-                reporting(),
-                open_answer(file, _expanded(each, sorted({*apps})), with_zones=as_json or raw) as answer,
-            ):
-                if answer.warning:
-                    say(answer.warning, err=True)
-                show(answer)
+        for each in map(str.strip, statements):
+            asked = SCHEMA_STATEMENT if each == _TABLES else each
+            with reporting(), session.answer(asked, with_zones=as_json or raw) as answer:
+                show(_table_names(answer) if each == _TABLES else answer)
                 for system, time_ns in answer.moments.items():
                     say(f"This shows {system} as of {moment(time_ns)}.", err=True)
 
-    if statement is None and sys.stdin.isatty():
-        current_file()
-        _prompt(run)
-    else:
-        run(_statements_in(sys.stdin.buffer.read() if statement is None else os.fsencode(statement)))
+    with SqlSession(url, apps, mirror=mirror, with_private=with_private) as session:
+        if statement is None and sys.stdin.isatty():
+            # A wrong URL or key ends the command before its prompt.
+            with reporting(), session.answer("SELECT 1"):
+                pass
+            _prompt(run)
+        else:
+            run(_statements_in(sys.stdin.buffer.read() if statement is None else os.fsencode(statement)))
 
 
-def _expanded(statement: str, apps: list[str]) -> str:
-    """Return the query that a shortcut stands for, or else the statement."""
-    shortcut = _SHORTCUTS.get(statement.strip())
-    return shortcut.format(tables_query(apps)) if shortcut else statement
+def split_statements(text: str) -> tuple[list[str], str]:
+    """Return the statements that end in a semicolon, and the unfinished rest. Comments alone are neither."""
+    statements, start = [], 0
+    for semicolon in re.finditer(";", text):
+        if sqlite3.complete_statement(text[start : semicolon.end()]):
+            statements.append(text[start : semicolon.start()])
+            start = semicolon.end()
+    return list(filter(_has_code, statements)), text[start:] if _has_code(text[start:]) else ""
+
+
+def _has_code(text: str) -> bool:
+    return bool(_COMMENT.sub("", text).strip())
+
+
+def _table_names(schema: SqlAnswer) -> SqlAnswer:
+    return SqlAnswer(["name"], ([name] for name in dict.fromkeys(row[0] for row in schema.rows)))
 
 
 def _statements_in(script: bytes) -> list[str]:
@@ -121,20 +123,6 @@ def _statements_in(script: bytes) -> list[str]:
     if not statements and not rest:
         raise click.UsageError('There is no statement. Try "select count(*) from TABLE", or .tables.')
     return [*statements, rest] if rest else statements
-
-
-def updated_copy(url: str, app: str | None, *, with_private: bool) -> Path:
-    """Bring the private copy of an app's or a system's tables up to date, and return its file."""
-    with reporting():
-        file = cache_entry(url.rstrip("/"), app, with_private, _COPY_VERSION, suffix=".db")
-    open_target = partial(open_sqlite, file, wait_s=inf)
-    with open_run(url, app, f"sqlite:{file}", with_private=with_private, with_followed=True) as run:
-        try:
-            run.catch_up(open_target)
-        except OtherApp:
-            remove_entry(file)
-            run.catch_up(open_target)
-    return file
 
 
 def _prompt(run: Callable[[list[str]], None]) -> None:
@@ -149,7 +137,7 @@ def _prompt(run: Callable[[list[str]], None]) -> None:
             word = "" if rest else line.strip().removesuffix(";")
             if word in (".quit", ".exit", "\\q", "quit", "exit"):
                 return
-            if word in _SHORTCUTS:
+            if word in (_TABLES, SCHEMA_STATEMENT):
                 run([word])
             elif word.startswith((".", "\\")) or word == "help":
                 say(_HELP, err=True)
@@ -186,7 +174,12 @@ def _print_json(answer: SqlAnswer) -> None:
     if repeated := [name for name in answer.columns if answer.columns.count(name) > 1]:
         raise click.ClickException(f"Several columns are named {repeated[0]}. Rename them with AS.")
     for page in _pages(answer):
-        say(_JSON.encode_lines(dict(zip(answer.columns, row, strict=True)) for row in page), nl=False)
+        say(_JSON.encode_lines(dict(zip(answer.columns, map(_for_json, row), strict=True)) for row in page), nl=False)
+
+
+def _for_json(value: object) -> object:
+    """Return a long decimal as text, as the app's API does, since most readers of JSON would round a number."""
+    return f"{value:f}" if isinstance(value, Decimal) and not is_short(value) else value
 
 
 def _print_csv(answer: SqlAnswer, *, raw: bool) -> None:

@@ -1,1 +1,1 @@
-"""SQL copies of an app's tables, for `ropewalk mirror` and `ropewalk sql`. Begin with `mirror`."""
+"""SQL copies of an app's tables in SQLite and PostgreSQL, for `ropewalk mirror`. Begin with `mirror`."""

@@ -10,13 +10,12 @@ import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from datetime import timedelta
-from decimal import Decimal
+from decimal import Decimal, InvalidOperation
 from functools import partial
 from itertools import takewhile
 from pathlib import Path
 from typing import Any, Final
 
-from ropewalk.app.data_tools.sql.decimals import compare
 from ropewalk.app.data_tools.sql.layout import ColumnType, SqlLayout
 from ropewalk.app.data_tools.sql.stand_ins import DIGITS, is_short, stand_in
 from ropewalk.app.data_tools.sql.target import LOCK_WAIT_S, MARK, OtherMirror, RowRefused, SqlRows, SqlTarget
@@ -240,6 +239,19 @@ def open_sqlite(file: Path, *, wait_s: float = LOCK_WAIT_S) -> Iterator[SqliteTa
         stack.enter_context(closing(connection)).create_collation("decimal", compare)
         yield (target := SqliteTarget(connection, file))
         target.truncate_log()
+
+
+def compare(left: str, right: str) -> int:
+    """Compare texts as decimals. Other texts sort after all numbers."""
+    one, other = _sort_key(left), _sort_key(right)
+    return (one > other) - (one < other)
+
+
+def _sort_key(text: str) -> tuple[bool, Any]:
+    try:
+        return (True, text) if (number := Decimal(text)).is_nan() else (False, number)
+    except InvalidOperation:
+        return True, text
 
 
 def _remove_if_empty(file: Path) -> None:

@@ -49,7 +49,7 @@ class _Tables(msgspec.Struct):
 
 
 class _State(msgspec.Struct):
-    """The stored state. `columns` reads `live` as it reads that of an app's mirror."""
+    """The stored state. `mirror_tables` reads `live` as it reads that of an app's mirror."""
 
     format: int
     system: str

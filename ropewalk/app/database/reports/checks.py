@@ -189,9 +189,11 @@ def _extraction_operands(node: Node) -> list[Node]:
 
 
 def _declared_scales(cast: Node) -> set[int]:
-    """Return the scales of the decimals in a cast's type."""
+    """Return the scales of the decimals in a cast's type. Raises InvalidStatement if that rounds unexpectedly."""
     scales = set()
     for node in nodes_in(cast["type_expr"]):
+        if node.get("type_name", "").upper() in ("REAL", "FLOAT", "FLOAT4"):
+            raise InvalidStatement("REAL and FLOAT have only 7 digits. Use DOUBLE, or DECIMAL(38, 10).")
         if node.get("type_name", "").upper() in ("DECIMAL", "NUMERIC", "DEC"):
             if not node["children"]:
                 raise InvalidStatement("DECIMAL alone rounds to 3 places. Give its size, as in DECIMAL(38, 10).")

@@ -37,8 +37,8 @@ from ropewalk.app.database.reports.messages import (
 )
 from ropewalk.host.memory_limit import private_bytes
 
-_NICENESS: Final = 10
-"""Where cores are scarce, commands get nine times the share of a report."""
+_NICENESS: Final = 5
+"""Where cores are scarce, commands get three times the share of a report. More would starve it on a busy machine."""
 
 _WAITING_MAX: Final = 16
 """Requests that are received ahead, so that the parent reads rows while this process inserts others."""

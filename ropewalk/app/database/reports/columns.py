@@ -7,8 +7,9 @@ Promise:    no value is rounded or dropped.
 Checked by: tests/app/reports/test_types.py
 """
 
+import re
 from base64 import b64decode
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from datetime import timedelta
 from decimal import Context, Decimal, localcontext
 from itertools import chain, islice
@@ -17,8 +18,11 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from ropewalk.app.database.reports.messages import DIGITS_MAX, ITEM, Kind, Shape
+from ropewalk.app.database.reports.messages import DIGITS_MAX, ITEM, CreateTable, Header, Kind, Shape
 from ropewalk.app.database.rows.forms import VALUE, tag_of, untagged, without_tags
+
+SCHEMA_STATEMENT: Final = ".schema"
+SCHEMA_HEADER: Final = Header(["table", "column", "type"], ["VARCHAR"] * 3)
 
 _WIDTH_MIN: Final = 19
 """DuckDB keeps the product of narrower decimals within 18 digits, which ordinary amounts and rates overflow."""
@@ -216,6 +220,15 @@ class Column:
             raise _Misfit(f"has decimals that together need over {DIGITS_MAX} digits")
         self._digits, self._scale = digits, scale
         return [f"{each:f}" for each in numbers] if is_long or "e" in "".join(texts).lower() else texts
+
+
+def schema_rows(tables: Iterable[CreateTable]) -> list[tuple[Any, ...]]:
+    """Return the result of `SCHEMA_STATEMENT`. It reads no rows, so it doesn't know the sizes of decimals."""
+    return [
+        (table.table, name, re.sub(r"DECIMAL\(\d+, 0\)", "DECIMAL", Column(name, shape).sql_type()))
+        for table in sorted(tables, key=lambda each: each.table)
+        for name, shape in table.columns.items()
+    ]
 
 
 def quoted_name(name: str) -> str:

@@ -44,7 +44,7 @@ class TableCopy:
     def __init__(self, database: duckdb.DuckDBPyConnection, description: CreateTable, number: int) -> None:
         self._database, self.description = database, description
         self._stored = f"{STORAGE_SCHEMA}.t{number}"
-        self.number, self.version, self.has_deleted = number, 0, False
+        self.version, self.has_deleted = 0, False
         shapes = description.columns | ({EXTRA_COLUMN: Shape(Kind.JSON)} if description.has_extras else {})
         self._columns = {name: Column(name, shape) for name, shape in shapes.items()}
         self._deletions: list[DeleteRows] = []
@@ -82,6 +82,10 @@ class TableCopy:
             self._delete(f"(_ropewalk_high, _ropewalk_low) IN ({ids})", _halves(deletions))
         if insertions:
             self._insert(insertions)
+
+    def drop(self) -> None:
+        """Free the table's memory."""
+        self._database.execute(f"DROP TABLE IF EXISTS {self._stored}")
 
     def _delete(self, condition: str, columns: list[list[int]]) -> None:
         statement = f"DELETE FROM {self._stored} WHERE {condition}"
@@ -135,7 +139,9 @@ def _halves(requests: list[DeleteRows] | list[InsertRows]) -> list[list[int]]:
 def _selection(types: list[str]) -> str:
     """Return a query for the rows whose columns are its parameters, each a JSON array."""
     structures = (quoted_text(msgspec.json.encode([kind]).decode()) for kind in types)
-    return "SELECT " + ", ".join(f"unnest(from_json_strict(?, {each}))" for each in structures)
+    columns = ", ".join(f"unnest(from_json_strict(col{at}, {each}))" for at, each in enumerate(structures))
+    # DuckDB would fold a function of a parameter into a constant, element by element, which takes twice as long.
+    return f"SELECT {columns} FROM (VALUES ({', '.join('?' * len(types))}))"
 
 
 def _encoded(columns: list[list[Any]]) -> list[str]:

@@ -3,6 +3,7 @@
 Checked by: tests/app/reports/test_limits.py, tests/app/reports/test_exactness.py
 """
 
+import json
 import math
 import re
 from collections.abc import Iterator, Sequence
@@ -115,10 +116,11 @@ class SqlEngine:
         self._check(text, request.has_clock, tuple(each.version for each in self._copies.values()))
         result = self._database.execute(request.statement, request.parameters)
         names = [name.replace("count_star()", "count(*)") for name, *_ in result.description]
-        types = [str(kind) for _, kind, *_ in result.description]
-        yield Header(names, types)
+        types = [kind for _, kind, *_ in result.description]
+        yield Header(names, list(map(str, types)))
+        has_json = any("JSON" in str(each) for each in types)
         while rows := result.fetchmany(_CHUNK_ROWS):
-            if "JSON" in types:
+            if has_json:
                 rows = [tuple(map(_decoded, row, types)) for row in rows]
             yield Chunk(rows)
         yield Chunk([])
@@ -132,30 +134,36 @@ class SqlEngine:
         reload = [*self._failures]
         for name in reload:
             self._failures.pop(name)
-            self._copies.pop(name, None)
+            if (incomplete := self._copies.pop(name, None)) is not None:
+                incomplete.drop()
         if isinstance(error, duckdb.OutOfMemoryException | MemoryError):
             limit = f"{self._memory_bytes_max // 10**6} MB"
             detail = f"The statement and its tables need more than the limit of {limit} of memory."
             return Refusal("too_large", f"{detail} Select less, or use a mirror.", reload)
         if isinstance(error, InvalidStatement):
             outdated = [name for name in error.reload if self._copies[name].has_deleted]
-            return Refusal("invalid_sql", str(error), outdated)
+            return Refusal("invalid_sql", str(error), reload + outdated)
         if isinstance(error, RecursionError):
-            return Refusal("invalid_sql", "The statement is nested too deeply.")
+            return Refusal("invalid_sql", "The statement is nested too deeply.", reload)
         return Refusal("invalid_sql", self._explained(str(error)), reload)
 
     def _parsed(self, statement: str) -> Node:
-        [[json]] = self._database.execute("SELECT json_serialize_sql(?)", [statement]).fetchall()
-        tree = msgspec.json.decode(json)
+        [[encoded]] = self._database.execute("SELECT json_serialize_sql(?)", [statement]).fetchall()
+        tree = json.loads(encoded)
         if tree["error"] and tree["error_type"] == "parser":
             message = tree["error_message"]
             near = re.search(r'at or near "(\w+)"', message)
-            hint = f' If {near[1]} is a table or a column, write it in double quotes: "{near[1]}".' if near else ""
+            is_name = near is not None and near[1].lower() not in ("select", "from") and self._is_keyword(near[1])
+            hint = f' If you mean a table or column, write "{near[1]}" in double quotes.' if near and is_name else ""
             raise InvalidStatement(f"{message[:1].upper()}{message[1:_ERROR_CHARS]}.{hint}")
         if tree["error"] or len(tree["statements"]) != 1:
             raise InvalidStatement("Give one SELECT, which only reads. Change data with the app's commands.")
         only: Node = tree["statements"][0]
         return only
+
+    def _is_keyword(self, word: str) -> bool:
+        query = "SELECT 1 FROM duckdb_keywords() WHERE keyword_name = lower(?)"
+        return bool(self._database.execute(query, [word]).fetchall())
 
     def _check_anew(self, text: str, has_clock: bool, _versions: tuple[int, ...]) -> None:
         """Raise InvalidStatement unless a statement without parameters may run on these versions of the tables."""
@@ -171,8 +179,9 @@ class SqlEngine:
                 raise InvalidStatement(f"There is no table {'.'.join(path)}.")
         if numbers := [(table, *each) for table, copy in used.items() for each in copy.text_numbers()]:
             check_text_numbers(tree, numbers)
-        [[json]] = self._database.execute("SELECT json_serialize_plan(?, optimize := false)", [text]).fetchall()
-        if (plan := msgspec.json.decode(json))["error"]:
+        [[encoded]] = self._database.execute("SELECT json_serialize_plan(?, optimize := false)", [text]).fetchall()
+        # It may have Infinity, which msgspec doesn't read.
+        if (plan := json.loads(encoded))["error"]:
             raise InvalidStatement(self._explained(plan["error_message"]))
         check_plan(plan, tree, storage_schema=STORAGE_SCHEMA, has_clock=has_clock)
 
@@ -185,8 +194,18 @@ class SqlEngine:
         return message
 
 
-def _decoded(value: Any, kind: str) -> Any:
-    return msgspec.json.decode(value) if kind == "JSON" and value is not None else value
+def _decoded(value: Any, kind: Any) -> Any:
+    """Return a value of one of DuckDB's types, with data in place of the texts of JSON."""
+    if value is None or "JSON" not in str(kind):
+        return value
+    match kind.id:
+        case "list":
+            return [_decoded(each, kind.children[0][1]) for each in value]
+        case "map":
+            return {key: _decoded(each, kind.children[1][1]) for key, each in value.items()}
+        case "struct" if type(value) is dict:
+            return {name: _decoded(value[name], inner) for name, inner in kind.children}
+    return msgspec.json.decode(value) if str(kind) == "JSON" else value
 
 
 def _with_literals(statement: str, tree: Node, parameters: Sequence[Any]) -> str:

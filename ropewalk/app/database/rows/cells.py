@@ -173,7 +173,7 @@ class Column:
         return self._kind in ("decimal", "integer")
 
     def from_sql(self, value: Any) -> Any:
-        """Return a value that SQLite has selected as JSON data. The app refuses one that fits no type."""
+        """Return a value that SQL has selected as JSON data. The app refuses one that fits no type."""
         if type(value) is str and self._is_any:
             return msgspec.Raw(json) if (json := json_in(value)) else value
         match self._kind, value:

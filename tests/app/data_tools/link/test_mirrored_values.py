@@ -12,13 +12,13 @@ from ropewalk import App
 from ropewalk.app.data_tools.sql.changed_columns import changed_columns
 from ropewalk.app.data_tools.sql.layout import ColumnType, SqlLayout, layout_of
 from ropewalk.app.data_tools.sql.mirror import _State
-from ropewalk.app.data_tools.sql.queries import open_answer
 from ropewalk.app.database.store.schema import Schema
 from ropewalk.app.state_machine.deploys.migrations import reconciled
 from ropewalk.app.state_machine.followed_tables.messages import FollowState, SourceColumns
 from ropewalk.core.lsm.ordered_store import OrderedStore
+from ropewalk.errors import Rejected
 from tests.app.data_tools.link.test_starts import status
-from tests.app.data_tools.sql.conftest import Billing, Target
+from tests.app.data_tools.sql.conftest import Billing, Target, selected
 from tests.cli.running import running
 from tests.waiting import until_sync
 
@@ -108,20 +108,22 @@ def test_reports_find_the_same_rows_in_the_mirror(team, tmp_path, caplog):
 
 
 @pytest.mark.parametrize(
-    ("condition", "warning"),
+    ("condition", "refusal"),
     [
-        ("native = 'SOLD'", "Warning: native is never 'SOLD'. Its values are 'free', 'verkäuflich nicht'."),
-        ("s.plain not in ('free', 'FREE')", "Warning: plain is never 'FREE'."),
-        ("case unused when 'SOLD' then 1 end", "Warning: unused is never 'SOLD'."),
-        ("'LOW' = tier", "Warning: tier is never 'LOW'. Its values are '1', '2'."),
-        ("native <> 'x'", "Warning: native is never 'x'."),
-        ("native > '' and plain between 'a' and 'z'", ""),
-        ("native = 'free' and tier in (1, '2') and code = 'x' and coalesce(unused, '') = ''", ""),
+        ("native = 'SOLD'", "never 'SOLD'. Its values are 'free', 'verkäuflich nicht'."),
+        ("s.plain not in ('free', 'FREE')", "never 'FREE'."),
+        ("case unused when 'SOLD' then true end", "never 'SOLD'."),
+        ("native <> 'x'", "never 'x'."),
     ],
 )
-def test_sql_warns_of_a_text_that_an_enum_cannot_have(condition, warning, own_seats):
-    with open_answer(own_seats, f"select count(*) from seat s where {condition}") as answer:
-        assert (answer.warning.startswith(warning), bool(answer.warning)) == (True, bool(warning)), answer.warning
+def test_sql_refuses_a_text_that_an_enum_cannot_have(condition, refusal, own_seats):
+    with pytest.raises(Rejected, match=refusal):
+        selected(f"select count(*) from seat s where {condition}", mirror=own_seats)
+
+
+def test_sql_accepts_ranges_and_the_values_of_an_enum(own_seats):
+    condition = "native > '' and plain between 'a' and 'z' and native = 'free' and coalesce(unused, '') = ''"
+    assert selected(f"select count(*) from seat where {condition} and tier in (1, '2')", mirror=own_seats) == [[0]]
 
 
 @pytest.fixture(scope="module")

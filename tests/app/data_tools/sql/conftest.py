@@ -9,6 +9,7 @@ import psycopg
 import pytest
 
 from ropewalk.advice.measurement.postgresql import USER
+from ropewalk.app.data_tools.cli.sql_session import SqlSession
 from ropewalk.app.data_tools.sql.changes import ChangeReader
 from ropewalk.app.data_tools.sql.mirror import SqlMirror
 from ropewalk.app.data_tools.sql.postgresql import open_postgresql
@@ -19,6 +20,12 @@ from tests import patient_httpx as httpx
 from tests.app.test_export import run
 from tests.cli.running import running
 from tests.storage.postgresql.conftest import database  # noqa: F401
+
+
+def selected(statement, *session, with_zones=True, **options):
+    """Return the rows of a statement as `ropewalk sql` gets them."""
+    with SqlSession(*session, **options) as opened, opened.answer(statement, with_zones=with_zones) as answer:
+        return list(answer.rows)
 
 
 class Billing(ExitStack):

@@ -15,7 +15,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ropewalk.app.data_tools.sql.decimals import compare
+from ropewalk.app.data_tools.sql.sqlite import compare
 from ropewalk.app.database.store.keys import decode_key, encode_key
 from ropewalk.core.limits import SNAPSHOTS_KEPT
 from ropewalk.errors import NotAccepted
@@ -251,5 +251,5 @@ def test_a_column_that_the_first_format_has_widened_to_text_becomes_a_number_aga
 def test_a_stored_mirror_of_the_second_format_has_its_digits_and_zones(file):
     for statement in Path(__file__).with_name("mirror-2.sql").read_text().splitlines():
         file(statement)
-    printed = run("sql", "--json", "--mirror", file.place, "SELECT price, at FROM Sample").output
+    printed = run("sql", "--json", "--mirror", file.place, 'SELECT price, "at" FROM Sample').output
     assert json.loads(printed) == {"price": "0.3333333333333333333", "at": "2027-01-05 09:00:00+00:00"}

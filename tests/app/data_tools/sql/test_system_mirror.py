@@ -142,7 +142,9 @@ def test_only_posted_amounts_count_as_posted(bank):
     bank.transfer(3, amount=10, flags=["pending"])
     bank.transfer(amount=4, pending_id="1", flags=["post_pending_transfer"])
     bank.transfer(amount=10, pending_id="2", flags=["void_pending_transfer"])
-    done = run("sql", "SELECT kind, sum(amount_posted) n FROM transfers GROUP BY 1", "--csv", "--url", bank.url)
+    done = run(
+        "sql", "SELECT kind, sum(amount_posted) n FROM transfers GROUP BY 1 ORDER BY 1", "--csv", "--url", bank.url
+    )
     assert done.stdout.split() == ["kind,n", "pending,0", "post,4", "void,0"]
 
 

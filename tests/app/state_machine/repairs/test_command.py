@@ -16,7 +16,14 @@ from tests import patient_httpx as httpx
 from tests.app.state_machine.repairs.store import DUE, Invoice, store
 from tests.cli.running import running
 
-DOUBLE = "repair", "Invoice", "--select", "select id, total * 2 as total from Invoice", "--reason", "a test"
+DOUBLE = (
+    "repair",
+    "Invoice",
+    "--select",
+    "select id, total * 2 as total from Invoice order by id",
+    "--reason",
+    "a test",
+)
 
 
 @pytest.fixture
@@ -61,12 +68,12 @@ def test_it_previews_asks_applies_and_undoes(served, tmp_path):
     assert "Nothing was changed" in cli(*DOUBLE, code=1)
     assert "no table" in cli("repair", "Invoices", *DOUBLE[2:], code=1)
     assert "only their key" in cli(*DOUBLE[:3], "select id from Invoice", "--dry-run", code=1)
-    assert "no such column" in cli(*DOUBLE[:3], 'select id, "nte" as note from Invoice', "--dry-run", code=1)
+    assert "not found" in cli(*DOUBLE[:3], 'select id, "nte" as note from Invoice', "--dry-run", code=1)
     assert "--encoding doesn't go" in cli(*DOUBLE, "--encoding", "utf-8", code=2)
     for table in "Invoice", "Customer":
         assert "changes no rows" in cli("repair", table, "--select", f"select * from {table}", "--dry-run")
     assert served.all_invoices.call_sync() == before
-    later = "select id, datetime(due, '+1 day') as due, 1 as is_paid, hex(randomblob(2)) as note from Invoice"
+    later = "select id, due + interval 1 day as due, 1 as is_paid, left(uuid()::text, 4) as note from Invoice"
     first = cli(*DOUBLE[:3], later, "--reason", "later", given="y\n").split()[-1]
     changed = {(each.due, each.is_paid, len(each.note)) for each in served.all_invoices.call_sync()}
     assert changed == {(DUE + timedelta(days=1), True, 4)}
@@ -149,15 +156,15 @@ def test_a_value_that_floating_point_makes_wrong_is_refused(served):
         statement = f"select id, {value} as total from Invoice"
         return served.cli(*DOUBLE[:3], statement, *DOUBLE[4:], "--yes", "--app", "store", code=code)
 
-    for value in "total / 1 - 12.49 / 3", "total / 3", "total + 1e-18", "total + 1e17", "12345678901234567.89":
-        assert "decimal_add" in repair(value, code=1)
+    for value in "total / 1 - 12.49 / 3", "total / 3", "total / 1 + 1e17":
+        assert "Floating point gives" in repair(value, code=1)
+    assert "without an exponent" in repair("total + 1e-18", code=1)
     repair("total * 1.1 + 0.01")
     assert served.totals() == {Decimal("13.76")}
     repair("total - 13.75")
     assert served.totals() == {Decimal("0.01")}
     repair("'12345678901234567.89'")
-    assert "decimal_add" in repair("total + 0.01", code=1)
-    assert f"ropewalk repair --url {served.url} --app store --undo" in repair("decimal_add(total, '0.01')")
+    assert f"ropewalk repair --url {served.url} --app store --undo" in repair("total + 0.01")
     assert served.totals() == {Decimal("12345678901234567.90")}
 
 

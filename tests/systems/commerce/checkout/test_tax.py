@@ -156,7 +156,7 @@ async def test_added_tax_follows_discounts_and_is_refunded_at_the_orders_own_rat
 
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
     url, file = ("--url", str(client.base_url)), tmp_path / "orders.csv"
-    query = "SELECT title, sum(max(tax, 0)) a, sum(tax) b, sum(net) c FROM order_taxes GROUP BY 1 ORDER BY 1"
+    query = "SELECT title, sum(greatest(tax, 0)) a, sum(tax) b, sum(net) c FROM order_taxes GROUP BY 1 ORDER BY 1"
     done = await asyncio.to_thread(ropewalk, "sql", query, "--json", *url)
     rows = [[*json.loads(line).values()] for line in done.stdout.splitlines()]
     assert rows == [["City", 307, 0, 0], ["State", 272, 0, 0]], done.stderr
