@@ -9,13 +9,14 @@ from contextlib import AsyncExitStack
 import pytest
 
 from ropewalk import open_engine, open_node
+from ropewalk.advice.measurement.postgresql import installed
 from ropewalk.errors import Damaged
 from ropewalk.host.file_origin import FileOrigin
 from ropewalk.storage.identity import DataIdentity, FolderRegister, Hold, ServiceRecord, identify, read_record
 from tests.requirements import require_namespaces, skip_as_impossible
 from tests.runtime.test_handles import COUNTERS, Add
 from tests.storage.nats.conftest import one_server  # noqa: F401
-from tests.storage.postgresql.conftest import database  # noqa: F401
+from tests.storage.postgresql.conftest import database, running_server  # noqa: F401
 from tests.storage.test_checkpoint_archive import cluster  # noqa: F401
 
 SAMPLE = (
@@ -74,6 +75,19 @@ def test_nodes_that_start_together_agree_and_a_new_node_learns_the_identity(clus
         assert await identity_at(cluster.engine("d")) == records[0].services[COUNTERS.name].identity
 
     asyncio.run(scenario())
+
+
+def test_an_upgrade_of_postgresql_by_a_dump_into_a_new_server_causes_no_hold(tmp_path):
+    async def start(server, name):
+        async with open_node(COUNTERS, open_engine(server.url(tmp_path / name))) as node:
+            return node.cluster.identities, node.cluster.hold.is_held
+
+    with running_server() as old, running_server() as new:
+        identities, _ = asyncio.run(start(old, "old"))
+        source, target = (each.url(tmp_path).partition("?")[0] for each in (old, new))
+        dump = subprocess.check_output([installed() / "pg_dump", "-Fc", source])
+        subprocess.run([installed() / "pg_restore", "-d", target], input=dump, check=True)
+        assert asyncio.run(start(new, "new")) == (identities, False)
 
 
 def test_a_renamed_or_linked_folder_with_new_permissions_is_the_same(tmp_path):

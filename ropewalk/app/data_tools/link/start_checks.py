@@ -71,6 +71,11 @@ async def check_moves(machines: Sequence[AppMachine], url: str, *, has_link_opti
             "would wait in the outbox. Start with --link URL, or with --link off if the link has ended, or with "
             '--copy if this is not production. In Python, pass `link=URL`, `link="off"` or `copy=True`.'
         )
+    if checked and url and machine.is_draining:
+        raise Rejected(
+            f"This data of {machine.name} is held, so it takes no table over from PostgreSQL. Nothing was changed. "
+            "If it replaces the original, run `ropewalk resume --engine URL` first."
+        )
     if checked and url:
         await _freeze(machine.name, checked, url, code)
     if names := ", ".join(each.name for each in tables if each not in checked):

@@ -1,6 +1,7 @@
 """Starts that move a table, or lack their link."""
 
 import asyncio
+import shutil
 from functools import partial
 
 import msgspec
@@ -101,6 +102,16 @@ def test_a_move_that_cannot_be_checked_needs_accept_stale(team, engine, caplog):
     with (moved := rentals(follows=None, accept_stale=True)).open(engine, link="off"):
         assert len(moved.rows()) == 2
     assert "may be stale" in caplog.text
+
+
+def test_a_held_copy_takes_no_table_over(team, engine, tmp_path):
+    shutil.copytree(tmp_path / "data", tmp_path / "copy")
+    with (
+        pytest.raises(Rejected, match="is held"),
+        rentals(follows=None).open(f"sqlite:{tmp_path}/copy", link=team.url),
+    ):
+        pass
+    team(UPDATE)
 
 
 def test_a_table_in_an_older_folder_does_not_move(team, app, engine, tmp_path):
@@ -231,10 +242,10 @@ def test_a_restored_app_that_was_inspected_without_the_link_still_takes_no_comma
     back_up(team, engine, backup := tmp_path / "backup")
     catch_up(team, moved, engine)
     done = run("restore", str(backup), "--engine", restored := f"sqlite:{tmp_path}/restored")
-    assert run("resume", "--engine", restored).exit_code == 0
     assert done.exit_code == 0
     with moved.open(restored, copy=True):
         moved.rename.call_sync(1, "without the link")
+    assert run("resume", "--engine", restored).exit_code == 0
     team.server.run(f"ALTER ROLE {team.name} NOLOGIN")
     with moved.open(restored, link=team.url):
         with pytest.raises(RopewalkError):
@@ -470,6 +481,7 @@ def test_a_start_without_the_link_is_refused_until_that_is_ended(team, tmp_path)
         with pytest.raises(Rejected, match=r"--link URL.*--link off.*--copy"):
             start()
         start(copy=True)
+        assert run("resume", "--engine", engine).exit_code == 0
         asyncio.run(end())
     with pytest.raises(Rejected, match="still follows"), rentals().open("memory:", link="off"):
         pass
