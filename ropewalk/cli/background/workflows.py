@@ -6,7 +6,7 @@ Checked by: tests/coordination/workflows/test_cli.py
 import secrets
 import shlex
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import islice
 from typing import Final
@@ -56,8 +56,17 @@ _JOURNAL_TITLES: Final = {
 _INCIDENT_TITLES: Final = {name: name for name in ("id", "time", "kind", "step", "value", "why", "who")}
 
 _MISFIT_TITLES: Final = {"id": "id", "workflow": "workflow", "misfit": "what doesn't fit"}
-_WORKFLOWS: Final = Runs("/workflows", _RUN_TITLES, "the run's journal", stored_id)
+_SAME_REASONS_MAX: Final = 3
+"""If more runs are left unchanged for one reason, they share a line."""
 
+
+def _run_id(text: str) -> str:
+    if "/" in text.partition(":")[0]:
+        raise click.UsageError(f"{text!r} is not the id of a run. If it is a key, write WORKFLOW:{text}.")
+    return stored_id(text)
+
+
+_WORKFLOWS: Final = Runs("/workflows", _RUN_TITLES, "the run's journal", _run_id)
 
 _signed: Final = signed(_WORKFLOWS.where)
 
@@ -173,7 +182,7 @@ def discard_incidents(
     """Delete the incidents of runs, once you have dealt with them."""
     if bool(ids) == is_for_all:
         raise click.UsageError("Give either the ids of runs, or --all.")
-    cursors, chosen = dict[str, list[str]](), set(map(stored_id, ids))
+    cursors, chosen = dict[str, list[str]](), set(map(_run_id, ids))
     for row in client.items("/workflow-incidents", json_with(id=str, step=str, cursor=str)):
         if (is_for_all or row["id"] in chosen) and step in (None, row["step"], function_of(row["step"])):
             cursors.setdefault(row["id"], []).append(row["cursor"])
@@ -249,15 +258,26 @@ def _change_all(client: CommandClient, path: str, selection: Json, *, done: str,
         if not (after := page["next"]):
             break
     print_result({"count": count, "unchanged": unchanged}, f"{count} {done}", as_json=as_json)
-    for id_, reason in unchanged.items():
-        say(f"{id_}: {reason}", err=True)
+    for line in _reasons(unchanged):
+        say(line, err=True)
     if unchanged:
         raise click.ClickException(f"{len(unchanged)} of {count + len(unchanged)} runs were not {done}.")
     if not count:
         at = f" at the step {selection['step']}" if selection["step"] else ""
-        raise click.ClickException(
-            f"No {selection.get('state', RETRYING)} run of {selection['workflow']} can be {done}{at}."
-        )
+        state = selection.get("state", RETRYING)
+        hint = " For completed runs, use --state completed." if state == "stuck" and "from_step" in selection else ""
+        raise click.ClickException(f"No {state} run of {selection['workflow']} can be {done}{at}.{hint}")
+
+
+def _reasons(unchanged: Mapping[str, str]) -> Iterator[str]:
+    ids_by_reason = dict[str, list[str]]()
+    for id_, reason in unchanged.items():
+        ids_by_reason.setdefault(reason, []).append(id_)
+    for reason, ids in ids_by_reason.items():
+        if len(ids) > _SAME_REASONS_MAX:
+            yield f"{ids[0]} and {len(ids) - 1:,} others (--json lists them): {reason}"
+        else:
+            yield from (f"{id_}: {reason}" for id_ in ids)
 
 
 pause = _WORKFLOWS.action(workflow, "pause", "Let a run begin nothing new. Steps that are under way end.")

@@ -89,6 +89,22 @@ def test_a_run_whose_key_has_a_slash_is_found_by_its_name_and_key(url: str) -> N
     assert json.loads(say(url, "show", "order:acme/8", "--json"))["summary"]["id"] == id_
     say(url, "cancel", "order:acme/8", "--who", "ada")
     until(url, id_, "compensated")
+    code, output = workflow("show", "acme/8", "--url", url)
+    assert (code, "write WORKFLOW:acme/8" in output) == (2, True)
+
+
+def test_a_retry_from_a_step_points_to_completed_runs_and_gives_their_common_reason_once(url: str) -> None:
+    for number in range(5):
+        begin(url, id_ := f"done-{number}")
+        say(url, "answer", id_, "approve", "true")
+        until(url, id_, "completed")
+    words = "retry", "--workflow", "order", "--from", "missing", "--url", url
+    code, output = workflow(*words)
+    assert (code, "use --state completed" in output) == (1, True)
+    code, output = workflow(*words, "--state", "completed")
+    assert (code, output.count("others (--json lists them): The run has no step 'missing'")) == (1, 1)
+    assert "done-4" not in output
+    assert "done-4" in workflow(*words, "--state", "completed", "--json")[1]
 
 
 def test_a_run_with_many_unread_signals_is_listed(url: str) -> None:
