@@ -95,7 +95,7 @@ def test_an_embedded_app_with_access_control_has_an_encrypted_archive(tmp_path):
             add.call_sync(number)
     restore = "restore", archive, "--engine", f"sqlite:{tmp_path}/new", "--at", before
     assert "is encrypted. Use --access" in run(*restore, code=1)
-    assert "ropewalk access import" in run(*restore, "--access", access)
+    assert "API keys and grants are restored" in run(*restore, "--access", access)
     assert numbers_in(tmp_path / "new", access=access) == [1]
     (lost := max((archive / "timelines/1/files").iterdir())).unlink()
     assert f"{lost.name} is missing" in run("audit", archive, "--access", access, code=1)

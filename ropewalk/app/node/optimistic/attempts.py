@@ -48,7 +48,7 @@ _EXPRESSED: Final = frozenset(
         *("store", "tables", "place", "time_ns", "line", "id", "caller", "call", "seed"),  # the inputs
         *("events", "sent"),  # the effects that an attempt has besides its writes
         *("has_ended", "origins", "inherited_bytes", "before_commit", "used_rows"),  # of no use after the run
-        "seeded_calls",
+        *("seeded_calls", "deletions", "cascade_bytes"),  # these follow from its recorded reads
     }
 )
 """The attributes of a transaction that an attempt may change. A change of any other needs the leader."""
