@@ -534,4 +534,7 @@ def _checked(answer: object, shape: type[T], response: httpx.Response) -> T:
 
 def foreign_response_error(response: httpx.Response) -> NoService:
     """Return the error for a response that can't have come from a Ropewalk service."""
-    return NoService(f"{response.url} answered {response.status_code}, but not as Ropewalk does. Check --url.")
+    message = f"{response.url} answered {response.status_code}, but not as Ropewalk does. Check --url."
+    if response.status_code == 404:
+        message += " For an app inside a web framework, add the path at which `app.asgi()` is mounted, such as /ops."
+    return NoService(message)

@@ -167,6 +167,7 @@ def test_an_error_that_no_service_of_ours_gives_is_told_with_its_url(
         done = CliRunner().invoke(main, ["payments", "ledger", "accounts", "--url", url])
     assert done.exit_code == code
     assert f"{url}/ledger/accounts?limit=20 answered {status}, but not as Ropewalk does" in done.stderr
+    assert ("is mounted" in done.stderr) == (status == 404)
 
 
 @pytest.mark.parametrize(

@@ -102,6 +102,23 @@ def test_a_copy_answers_calls_and_its_work_waits_until_it_is_resumed(partitions)
     run_virtual(scenario())
 
 
+@pytest.mark.parametrize("partitions", [1, 2])
+def test_an_embedded_write_that_held_data_refuses_does_not_wait_for_its_deadline(partitions):
+    async def scenario():
+        engine, s, loop = MemoryEngine(), shop(set()), virtual_loop()
+        options = {"clock_ns": loop.now_ns, "partitions": partitions}
+        async with s.app.open(engine, copy=True, **options):
+            await s.place.call("a")
+        async with s.app.open(engine, **options) as node:
+            assert await s.count.call() == 1
+            node.cluster.hold.has_archive, began_s = True, loop.time()
+            with pytest.raises(NotAccepted, match=r"archive would lack this write.*copy=True"):
+                await s.place.call("b")
+            assert (loop.time() - began_s < 5, await s.count.call()) == (True, 1)
+
+    run_virtual(scenario())
+
+
 @pytest.mark.parametrize("is_copy", [False, True])
 def test_a_copy_of_a_service_runs_no_task(is_copy):
     started = []

@@ -36,6 +36,8 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 _ATTEMPT_MIN_S: Final = 0.01
+_HELD_PATIENCE_S: Final = 2.0
+"""How long a write to held data is retried: enough to learn that another process has resumed the data."""
 
 
 class EmbeddedBackend:
@@ -101,9 +103,9 @@ class EmbeddedBackend:
             )
 
         if asyncio.get_running_loop() is self._loop:
-            return retrying(attempt, function, deadline_s=options.deadline_s)
+            return retrying(attempt, function, self.node, deadline_s=options.deadline_s)
         self._check_process()
-        return _on(self._loop, retrying(attempt, function, deadline_s=options.deadline_s))
+        return _on(self._loop, retrying(attempt, function, self.node, deadline_s=options.deadline_s))
 
     def call_sync(self, function: Function[Any, Any], call: Call, options: Options) -> bytes:
         """Send a command or query from another thread, and block until it is answered."""
@@ -211,12 +213,14 @@ def no_node(why: str) -> Rejected:
 async def retrying(
     attempt: Callable[[float], Awaitable[tuple[bytes, T]]],
     function: Function[Any, Any] | None = None,
+    node: ServiceHandle | None = None,
     *,
     deadline_s: float,
 ) -> tuple[bytes, T]:
     """Repeat an attempt, which gets the seconds that are left, until it is answered or the deadline would pass.
 
-    Raises OutcomeUnknown if any attempt may have taken effect, and else NotAccepted.
+    Raises OutcomeUnknown if any attempt may have taken effect, and else NotAccepted. Gives up early while the data
+    of `node` refuses writes, since only an operator can change that.
     """
     now_s = asyncio.get_running_loop().time
     ends_s, attempts = now_s() + deadline_s, 0
@@ -236,9 +240,18 @@ async def retrying(
         except (NotAccepted, OutcomeUnknown) as error:
             unknown = error if isinstance(error, OutcomeUnknown) else unknown
             attempts += 1
+            has_waited = now_s() - (ends_s - deadline_s) >= _HELD_PATIENCE_S
+            if has_waited and unknown is None and not isinstance(function, Query) and _refuses_writes(node):
+                raise
             failure = Failure(error, Idempotency.REPEATABLE_WRITE, attempts, Deadline(ends_s))
             if (pause_s := persistent_pause_s(failure, now_s=now_s(), draw=random.random())) is None:
                 raise (unknown or error) from None
             await asyncio.sleep(pause_s)
         else:
             return answered
+
+
+def _refuses_writes(node: ServiceHandle | None) -> bool:
+    from ropewalk.runtime.node import Node
+
+    return isinstance(node, Node) and bool(node.cluster.hold.refusal())

@@ -365,6 +365,8 @@ def _show(restored: Restored, service: Service | None, *, name: str, nodes: int 
     if restored.held:
         say("It is held: it takes calls, but runs no jobs, timers or webhooks, and has no archive, link or mirror.")
         say("If it replaces the original, start it, resend the lost calls, and run `ropewalk resume`.")
+        if not (restored.pending and restored.pending.paused):
+            say("A node with an archive takes no writes until then. To resend calls first, restore with --paused.")
     for line in restored.pending.lines() if restored.pending else ():
         say(line)
     for each in restored.omitted:

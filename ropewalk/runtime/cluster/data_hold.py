@@ -111,7 +111,7 @@ class DataHold:
         elif self._hold is not None:
             problem = f"This data was {self._hold.cause}, and is held."
             reason = f"{_WAITING} So do writes, since the archive would lack them." if self.refusal() else _WAITING
-            action = f"{_RESUME} For a drill or a staging system, start it with --copy."
+            action = f"{_RESUME} For a drill or a staging system, start it with --copy or `copy=True`."
             yield Finding("held", self._node_name, problem, reason, action, self._hold.since_ns)
         elif self._failure:
             problem = "The resumption of this data has not finished."
@@ -123,7 +123,7 @@ class DataHold:
             return ""
         return (
             f"This data is held, so its archive would lack this write. Nothing was changed. {_RESUME} To take writes "
-            "without the archive, start with --copy, or without --archive."
+            "before that, start without the archive. For a drill, start with --copy or `copy=True`."
         )
 
     async def resume(self) -> bool:
