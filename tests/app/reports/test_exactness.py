@@ -66,6 +66,22 @@ def sql():
         ("max(rate / 2) FROM $T", [], 0.0625),
         ("avg(amount) FROM $T WHERE id = 1", [], 0.13),
         ("count(*) FROM $T WHERE amount > (SELECT avg(amount) FROM $T)", [], 1),
+        ("coalesce(sum(rate), sum(amount)) FROM $T", [], D("0.1250000001")),
+        ("min(coalesce(rate::DECIMAL(38, 10), amount::DECIMAL(38, 2))) FROM $T", [], D("1e-10")),
+        ("coalesce(sum(amount), ?) FROM $T WHERE 'é' = ?", [D("0.125"), "e"], D("0.125")),
+        ("min(CASE WHEN id = ? THEN (amount + 1) * id * rate ELSE amount * id END) FROM $T", [1], D("1.13e-10")),
+        ("CASE WHEN count(*) = 1 THEN sum(amount) WHEN true THEN -sum(rate) END FROM $T", [], D("-0.1250000001")),
+        ("least(sum(amount), coalesce(sum(rate) * 0.5, sum(rate)), 1) FROM $T", [], D("0.06250000005")),
+        ("lag(amount, 1, rate) OVER (ORDER BY id) FROM $T ORDER BY id LIMIT 1", [], D("1e-10")),
+        ("sum(amount) AS a FROM $T UNION ALL SELECT sum(rate) FROM $T ORDER BY a LIMIT 1", [], D("0.1250000001")),
+        (
+            "min(a) FROM (SELECT a FROM (SELECT sum(amount) AS a FROM $T) UNION SELECT 1 UNION SELECT 0.125)",
+            [],
+            D("0.125"),
+        ),
+        ("sum(amount)::DECIMAL(38, 3) % 0.007::DECIMAL(38, 3) FROM $T WHERE id = 1", [], D("0.004")),
+        ("list_product([rate, 2]::DOUBLE[]) FROM $T WHERE id = 2", [], 0.25),
+        ("list_stddev_pop([rate, rate]) FROM $T WHERE id = 2", [], 0.0),
         ("7 / 2", [], 3),
         ("max(amount / 0) FROM $T", [], None),
         ("count(*) FROM $T WHERE 'é' != ? AND state = ?", ["'; --", State.PAID], 1),
@@ -84,11 +100,10 @@ def test_a_result_is_exact_or_a_float(sql, statement, parameters, expected):
         ("amount IN (?) FROM $T", ["0.125"], "as a number, not as text"),
         ("id = '1.4' FROM $T", [], "as a number, not as text"),
         ("amount = text FROM $T", [], "CAST"),
-        ("coalesce(sum(rate), sum(amount)) FROM $T", [], r"DECIMAL\(38, 10\)"),
-        ("sum(rate) FROM $T UNION ALL SELECT sum(amount) FROM $T", [], r"DECIMAL\(38, 10\)"),
         ("[sum(rate)] FROM $T UNION ALL SELECT [sum(amount)] FROM $T", [], r"DECIMAL\(38, 10\)"),
-        ("coalesce(rate::DECIMAL(38, 10), amount::DECIMAL(38, 2)) FROM $T", [], r"DECIMAL\(38, 10\)"),
-        ("coalesce(sum(amount), ?) FROM $T", [D("0.125")], r"DECIMAL\(38, 3\)"),
+        ("* FROM (SELECT sum(amount) FROM $T) UNION SELECT sum(rate) FROM $T", [], r"DECIMAL\(38, 10\)"),
+        ("sum(amount) % 0.007 FROM $T", [], r"DECIMAL\(38, 3\)"),
+        ("median(lines[1].units::DECIMAL(19, 0)) FROM $T", [], "quantile_disc"),
         ("CAST(amount AS REAL) FROM $T", [], "Use DOUBLE"),
         ("rate::DECIMAL FROM $T", [], "Give its size"),
         ("amount * ? FROM $T", [1.19], "Pass a Decimal"),
@@ -96,6 +111,7 @@ def test_a_result_is_exact_or_a_float(sql, statement, parameters, expected):
         ("[l.price * 1e0 FOR l IN lines] FROM $T", [], "without an exponent"),
         ("amount + ? FROM $T", [D("1." + "1" * 40)], "Round it"),
         ("product(amount) FROM $T", [], "cast its operand"),
+        ("list_product([amount, rate]) FROM $T", [], "cast its operand"),
         ("median(amount) FROM $T", [], "quantile_disc"),
         ("amount * amount * amount FROM $T", [], "Overflow"),
         ("coalesce(lines->>'$[0].price', '0') > '50' FROM $T", [], r"lines\[1\].price"),
@@ -115,3 +131,16 @@ def test_what_would_be_wrong_is_refused(sql, statement, parameters, remedy):
     with pytest.raises(Refuse, match=remedy) as refused:
         sql("SELECT " + statement.replace("$T", '"Order"'), *parameters)
     assert (refused.value.code, refused.value.status) == ("invalid_sql", 422)
+
+
+def test_a_union_with_more_places_keeps_its_integer_divisions(sql):
+    statement = """SELECT 7 AS n, n / 2, 7 / (2 * (1)) UNION ALL SELECT sum(amount), 0, sum(amount) FROM "Order"
+        UNION ALL SELECT 0.125, 0, 0.125 ORDER BY 1"""
+    total = LARGE + D("0.13")
+    assert sql(statement) == [(D("0.125"), 0, D("0.125")), (7, 3, 3), (total, 0, total)]
+
+
+def test_a_choice_with_more_places_can_be_grouped_and_ordered_by(sql):
+    choice = "CASE WHEN id = 1 THEN amount * id * rate ELSE amount * id END"
+    statement = f'SELECT {choice} AS net, count(*) FROM "Order" GROUP BY net ORDER BY net'
+    assert sql(statement) == [(D("0.13e-10"), 1), (2 * LARGE, 1)]

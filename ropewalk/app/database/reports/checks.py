@@ -16,6 +16,8 @@ from ropewalk.app.database.reports.columns import TextNumbers, quoted_text
 from ropewalk.app.database.reports.messages import TableNames
 
 Node = dict[str, Any]
+Span = tuple[int, int]
+"""The offset and the length of an expression in its statement, in bytes."""
 
 _QUERY_NODES: Final = {"SELECT_NODE", "SET_OPERATION_NODE", "RECURSIVE_CTE_NODE", "CTE_NODE"}
 _TABLE_FUNCTIONS: Final = {"unnest", "range", "generate_series", "json_each", "json_tree", "repeat", "repeat_row"}
@@ -28,6 +30,7 @@ _CLOCK_FUNCTIONS: Final = {
     *("get_current_time", "get_current_timestamp", "transaction_timestamp"),
 }
 _FLOAT_FUNCTIONS: Final = {"product", "fsum", "kahan_sum", "sumkahan"}
+_LIST_AGGREGATES: Final = {"aggregate", "list_aggr", "list_aggregate", "array_aggr", "array_aggregate"}
 _INTERPOLATING_FUNCTIONS: Final = {"median", "quantile_cont", "mad"}
 _EXTRACTING_FUNCTIONS: Final = re.compile(r"->>|json_(extract.*|value)|(struct|list|array|map)_extract.*|element_at")
 _EQUALITIES: Final = {
@@ -48,6 +51,19 @@ class InvalidStatement(Exception):
     def __init__(self, detail: str, reload: Sequence[str] = ()) -> None:
         super().__init__(detail)
         self.reload = list(reload)
+
+
+class LostPlaces(InvalidStatement):
+    """A statement in which DuckDB would round the `operand`, which needs `scale` places."""
+
+    def __init__(self, detail: str, operand: Span, scale: int) -> None:
+        super().__init__(detail)
+        self.operand, self.scale = operand, scale
+
+
+def span_of(expression: Node) -> Span:
+    """Return the place of an expression of a syntax tree or a plan."""
+    return expression.get("query_location", -1), expression.get("query_location_length", 0)
 
 
 def nodes_in(tree: Any) -> Iterator[Node]:
@@ -129,7 +145,7 @@ def check_plan(plan: Node, tree: Node, *, storage_schema: str, has_clock: bool) 
         elif _is_cast(node):
             if not _is_explicit(node, casts):
                 _check_cast(node)
-        elif name in _INTERPOLATING_FUNCTIONS and children and _scale_of(_type_of(children[0])):
+        elif name in _INTERPOLATING_FUNCTIONS and children and _type_of(children[0])["id"] == "DECIMAL":
             raise InvalidStatement(
                 f"{name}() would cut off places of a decimal. Use quantile_disc(), or cast to DOUBLE."
             )
@@ -269,13 +285,15 @@ def _check_cast(cast: Node) -> None:
         scale, source_scale = _scale_of(target), _scale_of(source)
         if scale is not None and (source["id"] == "VARCHAR" or (source_scale or 0) > scale):
             if constants is not None:
-                _check_places(constants, scale, is_text=source_scale is None)
+                _check_places(constants, scale, span_of(cast), is_text=source_scale is None)
             elif source_scale is None:
                 raise InvalidStatement("This uses text or JSON as a number. Write CAST(… AS DECIMAL(38, 10)).")
             else:
-                raise InvalidStatement(
+                raise LostPlaces(
                     f"This would round decimals of {source_scale} places to the {scale} of others that they are "
-                    f"combined with. Give those as many places, with CAST(… AS DECIMAL(38, {source_scale}))."
+                    f"combined with. Give those as many places, with CAST(… AS DECIMAL(38, {source_scale})).",
+                    span_of(cast),
+                    source_scale,
                 )
         elif target["id"] == "VARCHAR":
             _check_not_as_json(source)
@@ -291,7 +309,7 @@ def _check_not_as_json(kind: Node) -> None:
         )
 
 
-def _check_places(constants: list[Any], scale: int, *, is_text: bool) -> None:
+def _check_places(constants: list[Any], scale: int, operand: Span, *, is_text: bool) -> None:
     for value in constants:
         try:
             places = len(f"{Decimal(str(value)):f}".partition(".")[2].rstrip("0")) if len(str(value)) < 100 else 99
@@ -300,18 +318,18 @@ def _check_places(constants: list[Any], scale: int, *, is_text: bool) -> None:
             continue
         if places > scale:
             remedy = "Give it as a number, not as text" if is_text else f"Cast the others to DECIMAL(38, {places})"
-            raise InvalidStatement(
-                f"This would round {str(value)[:50]} to the {scale} places of the other values. {remedy}."
-            )
+            detail = f"This would round {str(value)[:50]} to the {scale} places of the other values. {remedy}."
+            raise InvalidStatement(detail) if is_text else LostPlaces(detail, operand, places)
 
 
 def _floats_decimal(expression: Node, casts: Mapping[int, set[int]]) -> bool:
     """Return True for a decimal from a row that DuckDB turns into a float by itself."""
-    if not _is_cast(expression) or _type_of(expression)["id"] not in ("DOUBLE", "FLOAT"):
+    if not _is_cast(expression):
         return False
     [operand] = expression["children"]
+    converted = _converted_types(_type_of(operand), _type_of(expression))
     return (
-        _type_of(operand)["id"] == "DECIMAL"
+        any(source["id"] == "DECIMAL" and target["id"] in ("DOUBLE", "FLOAT") for source, target in converted)
         and _constants_in(operand) is None
         and not _is_explicit(expression, casts)
     )
@@ -319,8 +337,14 @@ def _floats_decimal(expression: Node, casts: Mapping[int, set[int]]) -> bool:
 
 def _check_floats(expression: Node, name: str) -> None:
     """Raise InvalidStatement if a sum, product or comparison of decimals is needlessly in floating point."""
+    if name in _LIST_AGGREGATES:
+        name = _name_of(expression["function_data"]["bind_data"]["aggr_expr"])
     if name in _FLOAT_FUNCTIONS:
         raise InvalidStatement(f"{name}() calculates in floating point. To accept that, cast its operand to DOUBLE.")
+    operands = [each["children"][0] if _is_cast(each) else each for each in expression["children"]]
+    if name == "%" and None not in (scales := [_scale_of(_type_of(each)) for each in operands]):
+        scale = max(each or 0 for each in scales)
+        raise InvalidStatement(f"This remainder would be a float. Cast both operands to DECIMAL(38, {scale}).")
     has_float = any(
         each["type"] == "VALUE_CONSTANT" and _type_of(each)["id"] == "DOUBLE" for each in expression["children"]
     )

@@ -7,10 +7,11 @@ import json
 import math
 import re
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from functools import lru_cache
-from typing import Any, Final
+from typing import Any, Final, cast
 from uuid import UUID
 
 import duckdb
@@ -18,6 +19,7 @@ import msgspec
 
 from ropewalk.app.database.reports.checks import (
     InvalidStatement,
+    LostPlaces,
     Node,
     check_plan,
     check_text_numbers,
@@ -36,9 +38,13 @@ from ropewalk.app.database.reports.messages import (
     RunStatement,
     TableNames,
 )
+from ropewalk.app.database.reports.scales import choice_with, has_only_zeros_added, with_scale
 
 _CHUNK_ROWS: Final = 1_024
 """The parent decodes this many rows of a result without a pause."""
+
+_WIDENINGS_MAX: Final = 64
+"""The choices between decimals that get more places in one statement. Each costs another plan."""
 
 _CHECKS_CACHED: Final = 256
 _ERROR_CHARS: Final = 600
@@ -79,7 +85,7 @@ class SqlEngine:
         self._numbers: dict[str, int] = {}
         self._failures: dict[str, Exception] = {}
         """The errors of the tables whose copy lacks a change."""
-        self._check = lru_cache(_CHECKS_CACHED)(self._check_anew)
+        self._checked = lru_cache(_CHECKS_CACHED)(self._exact_statement)
         self._tree_of = lru_cache(_CHECKS_CACHED)(self._parsed)
 
     def change(self, request: Change) -> None:
@@ -87,7 +93,7 @@ class SqlEngine:
         try:
             if isinstance(request, CreateTable):
                 self._failures.pop(request.table, None)
-                self._check.cache_clear()
+                self._checked.cache_clear()
                 number = self._numbers.setdefault(request.table, len(self._numbers))
                 self._copies[request.table] = TableCopy(self._database, request, number)
             elif request.table not in self._failures:
@@ -113,9 +119,11 @@ class SqlEngine:
         if self._failures:
             raise next(iter(self._failures.values()))
         text = _with_literals(request.statement, self._tree_of(request.statement), request.parameters)
-        self._check(text, request.has_clock, tuple(each.version for each in self._copies.values()))
-        result = self._database.execute(request.statement, request.parameters)
-        names = [name.replace("count_star()", "count(*)") for name, *_ in result.description]
+        versions = tuple(each.version for each in self._copies.values())
+        statement = self._checked(request.statement, text, request.has_clock, versions)
+        original = [] if statement == request.statement else self._database.execute(f"DESCRIBE {text}").fetchall()
+        result = self._database.execute(statement, request.parameters)
+        names = [name.replace("count_star()", "count(*)") for name, *_ in original or result.description]
         types = [kind for _, kind, *_ in result.description]
         yield Header(names, list(map(str, types)))
         has_json = any("JSON" in str(each) for each in types)
@@ -165,8 +173,34 @@ class SqlEngine:
         query = "SELECT 1 FROM duckdb_keywords() WHERE keyword_name = lower(?)"
         return bool(self._database.execute(query, [word]).fetchall())
 
-    def _check_anew(self, text: str, has_clock: bool, _versions: tuple[int, ...]) -> None:
-        """Raise InvalidStatement unless a statement without parameters may run on these versions of the tables."""
+    def _exact_statement(self, statement: str, text: str, has_clock: bool, _versions: tuple[int, ...]) -> str:
+        """Return the statement to run on these versions of the tables. `text` has literals for its parameters."""
+        loss: LostPlaces | None = None
+        for _ in range(_WIDENINGS_MAX + 1):
+            try:
+                self._check(text, has_clock=has_clock)
+            except LostPlaces as error:
+                loss = error
+            except InvalidStatement as error:
+                raise loss or error from None
+            else:
+                return statement
+            if (choice := choice_with(self._tree_of(text), loss.operand)) is None:
+                break
+            statement, text = self._widened(statement, choice, loss), self._widened(text, choice, loss)
+        raise cast(LostPlaces, loss)
+
+    def _widened(self, statement: str, choice: int, loss: LostPlaces) -> str:
+        """Return a statement with more places in one choice. Raises `loss` if anything else would change."""
+        tree = self._tree_of(statement)
+        widened = with_scale(statement, tree, choice, loss.scale)
+        with suppress(InvalidStatement):
+            if has_only_zeros_added(tree, self._tree_of(widened), choice):
+                return widened
+        raise loss
+
+    def _check(self, text: str, *, has_clock: bool) -> None:
+        """Raise InvalidStatement unless a statement without parameters may run."""
         tree = self._tree_of(text)
         names, used = table_names(tree), {}
         known = {

@@ -36,6 +36,12 @@ def test_sql_prints_current_rows_in_each_format(billing, file):
     assert "because it is private" in run("sql", "select iban from Entry", "--url", billing.url).output
 
 
+def test_a_choice_between_sums_of_different_scales_keeps_its_name(billing):
+    billing.book("a")
+    done = run("sql", "select least(sum(abs(amount)), 0.000125) from Entry; ", "--url", billing.url, "--csv")
+    assert done.output.replace('"', "").splitlines() == ["least(sum(abs(amount)), 0.000125)", "0.000125"]
+
+
 def test_sql_joins_the_tables_of_several_apps(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
     with running("serve", "benchmarks.credits:app", "benchmarks.accounts:app", "--engine", "memory:") as server:
