@@ -90,7 +90,7 @@ def restore(*words: str) -> tuple[int, str]:
 def test_a_damaged_file_is_refused_with_the_place_and_nothing_is_made(taken: Path, tmp_path: Path) -> None:
     content = taken.read_bytes()
     damaged, folder = tmp_path / "damaged", tmp_path / "new"
-    damaged.write_bytes(content[:600] + bytes([content[600] ^ 1]) + content[601:])
+    damaged.write_bytes(content[:-30] + bytes([content[-30] ^ 1]) + content[-29:])
     assert "is damaged between bytes " in restore(str(damaged), "--engine", f"sqlite:{folder}")[1]
     damaged.write_bytes(content[:-5])
     code, output = restore(str(damaged), "--engine", f"sqlite:{folder}")

@@ -104,6 +104,7 @@ def is_never_old(_: ReadModel[Any]) -> float:
     ],
     ids=lambda value: getattr(value, "__name__", value),
 )
+@pytest.mark.usefixtures("no_event_period")
 def test_a_planted_bug_is_found(
     monkeypatch: pytest.MonkeyPatch, where: object, name: str, bug: object, test: Callable[[], None]
 ) -> None:
