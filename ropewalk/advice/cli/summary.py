@@ -98,10 +98,14 @@ def _paragraphs(workload: Workload, advice: Advice) -> Iterator[tuple[int, list[
 
 
 def _command_lines(command: str) -> list[str]:
-    line = f"  {command}"
-    if len(line) > COLUMNS_MAX:
-        line = re.sub(" (?=--site |--region |--archive )", " \\\\\n    ", line)
-    return line.splitlines()
+    first, *options = re.split(" (?=--)", command)
+    lines = [f"  {first}"]
+    for option in options:
+        if len(f"{lines[-1]} {option} \\") > COLUMNS_MAX:
+            lines[-1] += " \\"
+            lines.append("   ")
+        lines[-1] += f" {option}"
+    return lines
 
 
 def _labelled(label: str, text: str) -> list[str]:
