@@ -23,6 +23,9 @@ if sys.version_info >= (3, 14):
             return get_annotations(owner)
         except NameError:
             return get_annotations(owner, format=Format.STRING)
+        except ValueError:
+            # An extension's class may have a descriptor for its instances' annotations, as Cython's functions do.
+            return {}
 
 else:
     signature_of: Callable[[Callable[..., Any]], inspect.Signature] = inspect.signature
