@@ -13,6 +13,7 @@ from confluent_kafka import KafkaError
 
 from ropewalk import App
 from ropewalk.cli.main import main as cli
+from ropewalk.cli.main import main as command_line
 from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.events.cloudevents import Origin, attributes_of
 from ropewalk.events.kafka import KafkaTopic, with_kafka
@@ -149,6 +150,7 @@ def test_a_request_that_is_resent_to_an_earlier_copy_gives_its_events_the_same_i
     for each in data.iterdir():
         rmtree(each) if each.is_dir() else each.unlink()
     copytree(tmp_path / "earlier", data, dirs_exist_ok=True)
+    assert CliRunner().invoke(command_line, ["resume", "--engine", f"sqlite:{data}"]).exit_code == 0
     asyncio.run(run(data, ("b", 5), ("a", 6)))
     ids = [dict(each.headers())["ce_id"] for each in mock.messages(topic)]
     assert (ids[4:6], len(set(ids))) == (ids[2:4], 6)
