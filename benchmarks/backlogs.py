@@ -16,7 +16,7 @@ from ropewalk import App, Flow, Refuse
 from ropewalk.coordination.jobs.client import read
 from ropewalk.coordination.jobs.messages import ListQueues, QueueView
 from ropewalk.host.memory_limit import private_bytes
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 
 _AT_ONCE: Final = 250
 _TEXT: Final = "x" * 200

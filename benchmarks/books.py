@@ -11,7 +11,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from ropewalk.core.machine import NO_ID, Request
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from ropewalk.systems.payments.ledger.commands import Operation, decode_reply, encode
 from ropewalk.systems.payments.ledger.layout import (
     ACCOUNT,

@@ -35,7 +35,11 @@ def current() -> str:
         commit = resolve("HEAD")
     except ValueError:
         return ""
-    figures = ":!benchmarks/results.json", ":!ropewalk/runtime/scale_out.json", ":!ropewalk/systems/*/measured.json"
+    figures = (
+        ":!benchmarks/results.json",
+        ":!ropewalk/runtime/cluster/scale_out.json",
+        ":!ropewalk/systems/*/measured.json",
+    )
     changes = _git("status", "--porcelain", "--", "ropewalk", "benchmarks", *figures)
     return f"{commit}-dirty" if changes else commit
 

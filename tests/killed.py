@@ -23,8 +23,8 @@ import msgspec
 from benchmarks.data_copies import clone_folder
 from ropewalk.core.chain import Position
 from ropewalk.host.system import now_ns
-from ropewalk.runtime.node import Node, open_node
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.node.node import Node, open_node
+from ropewalk.runtime.service.service import Service
 from ropewalk.storage.engine import Engine, Storage
 from ropewalk.storage.log import Log, LogRecord
 from ropewalk.storage.sqlite import SqliteEngine

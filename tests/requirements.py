@@ -33,7 +33,7 @@ _IMPOSSIBLE = "impossible here: "
 
 _STARTED_BY_PYTHON = ("/sbin/ldconfig", "uname")
 """The standard library runs these to find a C library and to name the processor."""
-_START_HELPERS = ("ropewalk.runtime.determinism_check", "ropewalk.systems.payments.warmup")
+_START_HELPERS = ("ropewalk.runtime.determinism.determinism_check", "ropewalk.systems.payments.warmup")
 """Modules that start a second Python for whichever test needs it first. It runs no outside program."""
 
 _used: list[str] = []

@@ -7,7 +7,7 @@ import msgspec
 from ropewalk.app.state_machine.splits.requests import begin_call
 from ropewalk.core.machine import NO_ID, Request
 from ropewalk.core.partitioning import count_of
-from ropewalk.runtime.inspections import Inspection
+from ropewalk.runtime.calls.inspections import Inspection
 from tests.waiting import Wait
 
 

@@ -23,7 +23,7 @@ from benchmarks.jobs.producers import PAUSE_S, answer_lines, in_tasks, until_rec
 from ropewalk import App
 from ropewalk.coordination.jobs import client
 from ropewalk.coordination.jobs.messages import Enqueue, ListQueues, PauseQueue, QueueView
-from ropewalk.runtime.handles import ServiceHandle
+from ropewalk.runtime.service.handles import ServiceHandle
 
 _BATCH = 1_000
 

@@ -14,7 +14,7 @@ from benchmarks.measures import PROCESSOR, Measure, Result, Round, Setting, cost
 from ropewalk import open_engine, open_node
 from ropewalk.core.codec import checksum
 from ropewalk.core.machine import NO_ID, Request
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from ropewalk.systems.payments.ach import samples
 from ropewalk.systems.payments.ach.reader import read, write
 from ropewalk.systems.payments.banks.limits import ACCOUNTS_OPENED_MAX

@@ -13,7 +13,7 @@ from benchmarks.aging import Step, Workload, compare_ages
 from benchmarks.measures import Result, Setting
 from ropewalk import open_engine, open_node
 from ropewalk.coordination.sagas import State, watch_saga
-from ropewalk.runtime.handles import ServiceHandle
+from ropewalk.runtime.service.handles import ServiceHandle
 from ropewalk.systems.commerce.catalogue.messages import Variant
 from ropewalk.systems.commerce.checkout.documents import Asked, Buyer, Checkout
 from ropewalk.systems.commerce.checkout.machine import order_id, payment_id

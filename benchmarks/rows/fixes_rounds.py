@@ -16,7 +16,7 @@ from ropewalk import open_engine, open_node
 from ropewalk.events import ReceivedEvent
 from ropewalk.events.subscriptions import heard_all
 from ropewalk.http.clients.client import connect
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from ropewalk.systems.logistics.arrivals.messages import GetArrival, ListOpen
 from ropewalk.systems.logistics.arrivals.service import ARRIVALS
 from ropewalk.systems.logistics.service import logistics

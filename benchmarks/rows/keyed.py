@@ -17,7 +17,7 @@ from ropewalk import open_engine, open_node
 from ropewalk.core.codec import encode_value
 from ropewalk.core.machine import Request
 from ropewalk.host.system import new_request_ids
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 
 _ACCOUNTS = 10_000
 _BATCH = 1_000

@@ -20,7 +20,7 @@ from benchmarks.driving import drive
 from benchmarks.environment import resident_mb
 from benchmarks.measures import Measure, Result, Round, Setting, joined, latencies
 from ropewalk import open_engine, open_node
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from ropewalk.systems.payments.ledger.commands import Operation, decode_reply, encode
 from ropewalk.systems.payments.ledger.layout import ACCOUNT_FILTER, AccountFilterFlags
 from ropewalk.systems.payments.service import payments

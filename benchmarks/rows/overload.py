@@ -33,7 +33,7 @@ from ropewalk.core.codec import encode_value
 from ropewalk.core.machine import NO_ID, Request
 from ropewalk.errors import NotAccepted
 from ropewalk.host.system import new_request_ids
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.calls import Bounds
 
 _ACCOUNTS = 10_000

@@ -21,7 +21,7 @@ from benchmarks.measures import Measure, Result, Round, Setting, costs
 from benchmarks.rows.http import Done, service
 from benchmarks.rows.reservations_elsewhere import COUNT, REDIS, UNITS
 from ropewalk import open_engine, open_node
-from ropewalk.runtime.handles import ServiceHandle
+from ropewalk.runtime.service.handles import ServiceHandle
 from ropewalk.systems.commerce.service import commerce
 from ropewalk.systems.commerce.stock.messages import Line, Reserve, State, Supply
 from ropewalk.systems.commerce.stock.service import stock_of

@@ -23,7 +23,7 @@ from ropewalk.core.codec import encode_value
 from ropewalk.core.effects import Send
 from ropewalk.core.machine import NO_ID, Request
 from ropewalk.core.partitioning import PartitionId
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from ropewalk.systems.payments.banks.addresses import shard_of
 from ropewalk.systems.payments.ledger.commands import Operation, encode
 from ropewalk.systems.payments.ledger.layout import ACCOUNT, TRANSFER, Rows

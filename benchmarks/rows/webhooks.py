@@ -26,7 +26,7 @@ from ropewalk.events.webhooks.messages import AddEndpoint, Endpoint
 from ropewalk.events.webhooks.service import with_webhooks
 from ropewalk.events.webhooks.signatures import secret_text
 from ropewalk.host.system import random_bytes
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 
 _ROOT = Path(__file__).parents[2]
 _EVENTS = 15_000

@@ -34,7 +34,7 @@ from ropewalk import Flow, open_engine, open_node, with_workflows
 from ropewalk.advice.measurement.postgresql import USER
 from ropewalk.coordination.workflows.client import start, wait_workflow
 from ropewalk.errors import NotAccepted
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 
 _CLIENT: Final = Path(__file__).parents[1] / "dbos_client.py"
 _WAITING: Final = 5_000

@@ -26,8 +26,8 @@ if TYPE_CHECKING:
         verified_caller,
     )
     from ropewalk.net.security.access_folder import AccessFolder
-    from ropewalk.runtime.guard import Guard
-    from ropewalk.runtime.operations import IN_HANDLER
+    from ropewalk.runtime.service.guard import Guard
+    from ropewalk.runtime.service.operations import IN_HANDLER
 else:
     __getattr__, __dir__ = lazy_exports(__name__)
 

@@ -65,8 +65,8 @@ from ropewalk.http.builtin_routes.purge_routes import PURGE_OPERATIONS
 from ropewalk.http.problems import Problem
 from ropewalk.http.requests import deadline_s_of
 from ropewalk.net.security.access_folder import AccessFolder
-from ropewalk.runtime.guard import CredentialSource
-from ropewalk.runtime.operations import Operation
+from ropewalk.runtime.service.guard import CredentialSource
+from ropewalk.runtime.service.operations import Operation
 
 LOG = logging.getLogger("ropewalk")
 
@@ -259,7 +259,7 @@ class CachingGuard(ABC):
 
 
 class Authenticator(CachingGuard):
-    """The `Guard` of a node (`ropewalk.runtime.guard`)."""
+    """The `Guard` of a node (`ropewalk.runtime.service.guard`)."""
 
     def __init__(self, access: AccessFolder, directory: KeyDirectory) -> None:
         self._directory = directory

@@ -48,7 +48,7 @@ from ropewalk.http.reverse_proxy import ForwardedRequest, Forwarder
 from ropewalk.net.security.access_folder import GROUP_KEY_FILE, AccessFolder
 from ropewalk.net.urls import without_password
 from ropewalk.observability.metrics import access_refused
-from ropewalk.runtime.operations import Operation
+from ropewalk.runtime.service.operations import Operation
 
 _UNVERIFIED: Final = "This edge node can't reach a node that verifies credentials. Retry, or use another one."
 

@@ -15,7 +15,7 @@ from base64 import b64decode, b64encode
 from typing import TYPE_CHECKING, Final
 
 from ropewalk.errors import Rejected
-from ropewalk.runtime.handles import ServiceHandle
+from ropewalk.runtime.service.handles import ServiceHandle
 
 if TYPE_CHECKING:
     from ropewalk.net.security.access_folder import AccessFolder

@@ -22,7 +22,7 @@ from ropewalk.http.endpoints import CallOptions, operation_of
 from ropewalk.http.problems import Problem
 from ropewalk.http.router import Router
 from ropewalk.net.security.access_folder import AccessFolder
-from ropewalk.runtime.operations import Operation
+from ropewalk.runtime.service.operations import Operation
 
 INTROSPECT_PATH: Final = "/access/introspect"
 

@@ -18,7 +18,7 @@ from ropewalk.core.refusals import Refused
 from ropewalk.errors import Rejected
 from ropewalk.host.retry_loops import retry
 from ropewalk.http.companions import ask_as
-from ropewalk.runtime.system_services import open_system_service
+from ropewalk.runtime.node.system_services import open_system_service
 from ropewalk.storage.backup_format import Head
 from ropewalk.storage.engine import Engine
 

@@ -26,8 +26,8 @@ from ropewalk.errors import RopewalkError
 from ropewalk.host.tasks import is_set_within
 from ropewalk.http.authorization import access_unknown
 from ropewalk.http.companions import ask_as
-from ropewalk.runtime.handles import ServiceHandle
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.service.handles import ServiceHandle
+from ropewalk.runtime.service.service import Service
 from ropewalk.storage.read_levels import STRONG, AtLeast, ReadLevel, Stale
 
 LOG = logging.getLogger("ropewalk")

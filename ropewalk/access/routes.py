@@ -35,7 +35,7 @@ from ropewalk.http.companions import ask_as
 from ropewalk.http.endpoints import CallOptions, operations_of
 from ropewalk.http.problems import Problem
 from ropewalk.http.router import NoFields, Router, check_page
-from ropewalk.runtime.operations import DEADLINE_PARAMETER, Operation
+from ropewalk.runtime.service.operations import DEADLINE_PARAMETER, Operation
 
 _KEY_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._@-]{0,127}")
 _KIND: Final = re.compile(r"[a-z][a-z0-9_]{0,31}")

@@ -7,7 +7,7 @@ leads all partitions, so only its nodes count.
 
 The cost of a counter's command comes from the profile, and that of the user's code from the workload. The other costs
 are twice the benchmarks' results, since a virtual machine's speed varies that much. `ASSUMPTIONS` lists them. The
-costs of reads, several processes, routers, spanning writes, jobs and workflows are the ratios of `runtime.scale_out`.
+costs of reads, several processes, routers, spanning writes, jobs and workflows are the ratios of `runtime.cluster.scale_out`.
 
 Checked by: tests/advice/test_sizing.py
 """
@@ -21,7 +21,7 @@ from typing import Final, NamedTuple
 from ropewalk.advice.profile import TYPICAL, Profile
 from ropewalk.core.limits import PARTITIONS_MAX
 from ropewalk.core.placement import REPLICAS
-from ropewalk.runtime.scale_out import CommandScaling, ScaleOutCosts, measured_costs
+from ropewalk.runtime.cluster.scale_out import CommandScaling, ScaleOutCosts, measured_costs
 
 REQUEST_MS: Final = 0.06
 """Processor time for one HTTP request: that of the benchmark row `counters`, less its command."""

@@ -41,8 +41,8 @@ from ropewalk.http.problems import Problem
 from ropewalk.http.public_urls import MOUNTED, public_url_of
 from ropewalk.http.requests import header
 from ropewalk.net.security.local_key import LOCAL_KEY_HEADER, own_key
-from ropewalk.runtime.guard import Guard
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.service.guard import Guard
 from ropewalk.storage.read_levels import ANY_STALENESS, STRONG, Stale
 
 LINK_PARAMETER: Final = "local-key"

@@ -55,7 +55,7 @@ from ropewalk.http.companions import ask_as
 from ropewalk.http.endpoints import CallOptions
 from ropewalk.http.problems import Problem, bad_request, not_found
 from ropewalk.runtime.cluster import Cluster
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from ropewalk.storage.read_levels import ANY_STALENESS, AtLeast
 
 _LATEST: Final = 200

@@ -72,8 +72,8 @@ from ropewalk.http.authorization import verified_caller
 from ropewalk.http.problems import Problem, bad_request, not_found, problem_response
 from ropewalk.http.public_urls import MOUNTED, public_url_of
 from ropewalk.http.requests import body_of, has_media_type, header, is_closing, json_response
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.operations import JSON, Operation
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.service.operations import JSON, Operation
 from ropewalk.storage.engine import Engine
 
 LOG = logging.getLogger("ropewalk")

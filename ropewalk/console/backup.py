@@ -13,8 +13,8 @@ from ropewalk.console.messages import Action, ListActions, ListUsers, Restore, U
 from ropewalk.console.service import CONSOLE, FOLDER
 from ropewalk.host.retry_loops import retry
 from ropewalk.http.companions import ask_as
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.system_services import open_system_service
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.node.system_services import open_system_service
 from ropewalk.storage.backup_format import Head
 from ropewalk.storage.engine import Engine
 

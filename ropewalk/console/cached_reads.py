@@ -21,10 +21,10 @@ import msgspec
 
 from ropewalk.core.codec import decode_value, encode_message
 from ropewalk.errors import RopewalkError
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.panels import Panel, Show
-from ropewalk.runtime.placed_partition import replica_of
-from ropewalk.runtime.scatter_gather import ask_each
+from ropewalk.runtime.calls.placed_partition import replica_of
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.service.panels import Panel, Show
+from ropewalk.runtime.service.scatter_gather import ask_each
 from ropewalk.storage.read_levels import ANY_STALENESS
 
 R = TypeVar("R")

@@ -30,8 +30,8 @@ from ropewalk.http.application import Application
 from ropewalk.http.problems import Problem
 from ropewalk.http.requests import is_closing
 from ropewalk.http.server import serving_application
-from ropewalk.runtime.operations import Operation
-from ropewalk.runtime.panels import Panel
+from ropewalk.runtime.service.operations import Operation
+from ropewalk.runtime.service.panels import Panel
 
 _PREFIX: Final = "/demo"
 _FOLDER: Final = Path(__file__).parent / "files"

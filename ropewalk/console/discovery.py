@@ -34,10 +34,10 @@ from ropewalk.coordination.workflows.messages import View as RunView
 from ropewalk.coordination.workflows.state import State as RunState
 from ropewalk.core.machine import Event
 from ropewalk.errors import NotAccepted, RopewalkError
-from ropewalk.runtime.inspections import Inspection
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.calls.inspections import Inspection
+from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.local import LocalPartition
-from ropewalk.runtime.scatter_gather import ask_each
+from ropewalk.runtime.service.scatter_gather import ask_each
 from ropewalk.storage.read_levels import ANY_STALENESS
 
 LONG_TIMES: Final = 10

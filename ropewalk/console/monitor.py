@@ -28,11 +28,11 @@ from ropewalk.host.system import now_ns
 from ropewalk.host.tasks import open_tasks
 from ropewalk.http.companions import ask_as
 from ropewalk.observability.metrics import APPEND_SECONDS, Counts, contention_samples, dead_letters
+from ropewalk.runtime.calls.placed_partition import replica_of
 from ropewalk.runtime.cluster import Cluster
-from ropewalk.runtime.handles import PartitionHandle
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.local import LocalPartition
-from ropewalk.runtime.placed_partition import replica_of
+from ropewalk.runtime.service.handles import PartitionHandle
 from ropewalk.storage.read_levels import ANY_STALENESS, STRONG
 
 LOG = logging.getLogger("ropewalk")

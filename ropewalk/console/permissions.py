@@ -15,7 +15,7 @@ from ropewalk.console.markup import ROOT
 from ropewalk.core.callers import Caller, Permission
 from ropewalk.http.application import all_operations_of
 from ropewalk.http.authorization import check_permission, permission_of
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 
 PAGE_NEEDS: Final[Mapping[str, Permission]] = {
     "": "read",

@@ -19,8 +19,8 @@ from ropewalk.coordination.workflows.limits import RUNS_PAGE_MAX
 from ropewalk.coordination.workflows.messages import Listed, ListNewest
 from ropewalk.coordination.workflows.state import State
 from ropewalk.errors import RopewalkError
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.scatter_gather import ask_each
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.service.scatter_gather import ask_each
 
 R = TypeVar("R")
 

@@ -14,10 +14,10 @@ from typing import Final
 from ropewalk.console.machine import VERSION, answer, apply
 from ropewalk.console.messages import Command, Query, Reply, Value
 from ropewalk.errors import RopewalkError
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.service import Service
-from ropewalk.runtime.system_services import open_system_service
-from ropewalk.runtime.worker import Worker
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.node.system_services import open_system_service
+from ropewalk.runtime.replicas.worker import Worker
+from ropewalk.runtime.service.service import Service
 from ropewalk.storage.engine import Engine
 
 LOG = logging.getLogger("ropewalk")

@@ -19,9 +19,9 @@ from ropewalk.http.json_bodies import strict
 from ropewalk.http.operator_actions import record_action
 from ropewalk.http.problems import Problem
 from ropewalk.http.router import Router
-from ropewalk.runtime.handles import ServiceHandle
-from ropewalk.runtime.operations import WRITE_PARAMETERS, Operation, check_needs
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.service.handles import ServiceHandle
+from ropewalk.runtime.service.operations import WRITE_PARAMETERS, Operation, check_needs
+from ropewalk.runtime.service.service import Service
 
 A = TypeVar("A")
 

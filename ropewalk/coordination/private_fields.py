@@ -6,8 +6,8 @@ Checked by: tests/console/test_runs.py, tests/coordination/jobs/test_operating.p
 from collections.abc import Collection
 from typing import Final
 
-from ropewalk.runtime.handles import ServiceHandle
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.service.handles import ServiceHandle
+from ropewalk.runtime.service.service import Service
 
 HIDDEN: Final = "••••"
 

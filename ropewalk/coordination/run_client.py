@@ -13,7 +13,7 @@ import msgspec
 from ropewalk.errors import NotAccepted
 from ropewalk.http.companions import call_companion, companion_of, not_refused
 from ropewalk.http.endpoints import CallOptions
-from ropewalk.runtime.handles import EventWatch, ServiceHandle
+from ropewalk.runtime.service.handles import EventWatch, ServiceHandle
 
 S = TypeVar("S")
 

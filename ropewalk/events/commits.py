@@ -19,7 +19,7 @@ from ropewalk.http.builtin_routes.event_routes import COMMIT, CommitCursor
 from ropewalk.http.clients.client import ServiceClient
 from ropewalk.net.resilience.outcomes import ForeignAnswer
 from ropewalk.observability.attention import FindingReporter
-from ropewalk.runtime.event_readers import COMMIT_EVERY_S
+from ropewalk.runtime.calls.event_readers import COMMIT_EVERY_S
 
 LOG = logging.getLogger("ropewalk")
 

@@ -17,10 +17,10 @@ from typing import Final
 import msgspec
 
 from ropewalk.core.mailbox import ANCHORS, EVENTS, MARKS, Delivery
-from ropewalk.runtime.handles import PartitionHandle
-from ropewalk.runtime.inspections import Inspection
-from ropewalk.runtime.ordered_delivery import deliver_in_order
+from ropewalk.runtime.calls.inspections import Inspection
+from ropewalk.runtime.calls.ordered_delivery import deliver_in_order
 from ropewalk.runtime.partition.local import LocalPartition
+from ropewalk.runtime.service.handles import PartitionHandle
 from ropewalk.storage.read_levels import STRONG
 
 MarkKey = tuple[str, ...]

@@ -28,11 +28,11 @@ from ropewalk.errors import NotAccepted, Rejected, RopewalkError
 from ropewalk.host.retry_loops import RetryLoop, retry
 from ropewalk.host.system import now_ns
 from ropewalk.host.tasks import background_tasks, open_tasks
-from ropewalk.runtime.event_feeds import discover_partitions, for_each_partition, predecessors_of, read_feeds
-from ropewalk.runtime.guarded_clock import guarded
-from ropewalk.runtime.handles import FeedPage, PartitionHandle, ServiceHandle
-from ropewalk.runtime.monotonic_clock import SteadyClock
-from ropewalk.runtime.placed_partition import PlacedPartition
+from ropewalk.runtime.calls.placed_partition import PlacedPartition
+from ropewalk.runtime.clocks.guarded_clock import guarded
+from ropewalk.runtime.clocks.monotonic_clock import SteadyClock
+from ropewalk.runtime.service.event_feeds import discover_partitions, for_each_partition, predecessors_of, read_feeds
+from ropewalk.runtime.service.handles import FeedPage, PartitionHandle, ServiceHandle
 from ropewalk.storage.read_levels import Stale
 from ropewalk.storage.views.port import Generation, Present, Tables, View
 from ropewalk.storage.views.tables import MemoryTables

@@ -13,7 +13,7 @@ from typing import Final
 import msgspec
 
 from ropewalk.core.mailbox import MARKS, Delivery
-from ropewalk.runtime.handles import PartitionHandle
+from ropewalk.runtime.service.handles import PartitionHandle
 
 _ADD_IT: Final = "To go on without them, start it once with accept_missed=True"
 _RENEW_IT: Final = (

@@ -77,11 +77,11 @@ from ropewalk.observability.metrics import access_refused
 from ropewalk.observability.span_recorder import Sampler, note_request, samples_of_callers
 from ropewalk.observability.trace_buffer import SLOW_NS
 from ropewalk.observability.traces import answered, is_traced_by_caller, is_tracing, request_span, traces_all
-from ropewalk.runtime.extensions import ACCESS_OPERATIONS, FALLBACK_OPERATIONS
-from ropewalk.runtime.guard import Guard
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.operations import JSON, Operation
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.service.extensions import ACCESS_OPERATIONS, FALLBACK_OPERATIONS
+from ropewalk.runtime.service.guard import Guard
+from ropewalk.runtime.service.operations import JSON, Operation
+from ropewalk.runtime.service.service import Service
 
 LOG = logging.getLogger("ropewalk")
 

@@ -28,7 +28,7 @@ from ropewalk.core.callers import ADMIN, ANONYMOUS, ROLES_WITH, Caller, Permissi
 from ropewalk.errors import RopewalkError
 from ropewalk.http.problems import Problem
 from ropewalk.net.security.local_key import LOCAL_KEY_HEADER, LOCAL_KEY_VARIABLE, own_key
-from ropewalk.runtime.operations import IN_HANDLER, Operation
+from ropewalk.runtime.service.operations import IN_HANDLER, Operation
 
 RECEIVED: Final = "ropewalk.received"
 """The ASGI scope key that marks a request whose body has arrived whole."""

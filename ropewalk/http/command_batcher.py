@@ -17,7 +17,7 @@ from ropewalk.core.callers import Caller
 from ropewalk.core.logged_callers import attributed
 from ropewalk.core.machine import NO_ID, Request
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
-from ropewalk.runtime.handles import Answers, ServiceHandle
+from ropewalk.runtime.service.handles import Answers, ServiceHandle
 
 R = TypeVar("R")
 

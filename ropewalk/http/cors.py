@@ -15,7 +15,7 @@ from starlette.responses import Response
 
 from ropewalk.errors import Rejected
 from ropewalk.http.requests import header
-from ropewalk.runtime.extensions import ExtensionKey
+from ropewalk.runtime.service.extensions import ExtensionKey
 
 ORIGINS: Final = ExtensionKey[frozenset[str]]("ropewalk.origins", default=frozenset())
 """The origins whose pages may call a service's own operations and read its events."""

@@ -46,8 +46,8 @@ from ropewalk.http.requests import (
     seen_in,
 )
 from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority
-from ropewalk.runtime.handles import Reply, ServiceHandle
-from ropewalk.runtime.operations import (
+from ropewalk.runtime.service.handles import Reply, ServiceHandle
+from ropewalk.runtime.service.operations import (
     BYTES,
     IN_HANDLER,
     JSON,

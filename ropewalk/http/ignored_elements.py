@@ -18,7 +18,7 @@ from starlette.responses import Response
 
 from ropewalk.core.attention import Finding
 from ropewalk.observability.attention import AttentionList
-from ropewalk.runtime.handles import ServiceHandle
+from ropewalk.runtime.service.handles import ServiceHandle
 
 LOG = logging.getLogger("ropewalk")
 

@@ -27,9 +27,9 @@ from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.http.endpoints import CallOptions
 from ropewalk.http.requests import EARLIER_ID
 from ropewalk.net.resilience.admission import Priority
-from ropewalk.runtime.handles import Reply, ServiceHandle
-from ropewalk.runtime.placed_partition import remote_leader_of
-from ropewalk.runtime.rpc_server import LEADER_HANDLERS
+from ropewalk.runtime.calls.placed_partition import remote_leader_of
+from ropewalk.runtime.calls.rpc_server import LEADER_HANDLERS
+from ropewalk.runtime.service.handles import Reply, ServiceHandle
 
 B = TypeVar("B")
 

@@ -17,7 +17,7 @@ from ropewalk.errors import Rejected
 from ropewalk.http.authorization import permission_of
 from ropewalk.http.problems import MEDIA_TYPE, ProblemBody
 from ropewalk.moves import stored_path
-from ropewalk.runtime.operations import Operation, Parameter
+from ropewalk.runtime.service.operations import Operation, Parameter
 
 Document = dict[str, object]
 

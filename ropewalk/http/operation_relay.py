@@ -36,8 +36,8 @@ from ropewalk.http.limits import FORWARDED_RUNNING_MAX
 from ropewalk.http.public_urls import BELOW, CONFIGURED, PublicUrl, public_url_of
 from ropewalk.net.resilience.outcomes import Unreachable
 from ropewalk.net.rpc import RpcTransport
-from ropewalk.runtime.handles import ServiceHandle
-from ropewalk.runtime.operations import Operation
+from ropewalk.runtime.service.handles import ServiceHandle
+from ropewalk.runtime.service.operations import Operation
 
 LOG = logging.getLogger("ropewalk")
 

@@ -5,8 +5,8 @@ Checked by: tests/console/test_api_actions.py
 """
 
 from ropewalk.http.endpoints import CallOptions
-from ropewalk.runtime.handles import ServiceHandle
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.service.handles import ServiceHandle
 
 
 async def record_action(

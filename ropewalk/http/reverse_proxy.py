@@ -50,8 +50,8 @@ from ropewalk.net.resilience.retries import Idempotency
 from ropewalk.net.retry_after import parse_retry_after
 from ropewalk.net.security.access_folder import AccessFolder
 from ropewalk.net.urls import without_password
-from ropewalk.runtime.operations import DEADLINE, IDEMPOTENCY_KEY
-from ropewalk.runtime.resilience_metrics import RESILIENCE
+from ropewalk.runtime.partition.resilience_metrics import RESILIENCE
+from ropewalk.runtime.service.operations import DEADLINE, IDEMPOTENCY_KEY
 from ropewalk.text.decoding import decode
 
 LOG = logging.getLogger("ropewalk")

@@ -8,7 +8,7 @@
 
     Service.keyed(…, operations=operations_of(LIBRARY.endpoints))
 
-Streams, files and foreign formats need the request itself: they are raw `Operation`s (`ropewalk.runtime.operations`).
+Streams, files and foreign formats need the request itself: they are raw `Operation`s (`ropewalk.runtime.service.operations`).
 
 By default an endpoint's body is the command or query itself. If it differs, `to_command` converts it: a function, or
 a command or query type with fields of the same names. `to_response` converts the machine's reply to the response.
@@ -45,9 +45,9 @@ from ropewalk.http.request_coalescing import CoalescingRule
 from ropewalk.http.requests import parse_uint
 from ropewalk.http.submission import submit_requests
 from ropewalk.net.resilience.admission import Priority
-from ropewalk.runtime.handles import Reply, ServiceHandle, Types
-from ropewalk.runtime.operations import COMMAND_PARAMETERS, LEVEL_PARAMETERS, Parameter
-from ropewalk.runtime.scatter_gather import ask_all
+from ropewalk.runtime.service.handles import Reply, ServiceHandle, Types
+from ropewalk.runtime.service.operations import COMMAND_PARAMETERS, LEVEL_PARAMETERS, Parameter
+from ropewalk.runtime.service.scatter_gather import ask_all
 
 A = TypeVar("A")
 B = TypeVar("B", bound=msgspec.Struct)

@@ -36,8 +36,8 @@ from ropewalk.http.public_urls import parse_public_url
 from ropewalk.net.acceptor import Acceptor
 from ropewalk.net.listener import check_exposure, open_listener
 from ropewalk.net.security.local_key import announced_key
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.operations import Operation
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.service.operations import Operation
 
 DEFAULT_HOST: Final = "127.0.0.1"
 PORT: Final = 8080

@@ -14,8 +14,8 @@ from ropewalk.core.vector_clock import VectorClock
 from ropewalk.http.problems import Problem
 from ropewalk.http.requests import ABOUT_KEYS, EARLIER_ID
 from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority
-from ropewalk.runtime.arguments import as_request_id
-from ropewalk.runtime.handles import ServiceHandle
+from ropewalk.runtime.service.arguments import as_request_id
+from ropewalk.runtime.service.handles import ServiceHandle
 
 
 async def submit_requests(

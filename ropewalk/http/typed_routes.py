@@ -37,10 +37,10 @@ from ropewalk.http.requests import EARLIER_ID, parse_bounded_int
 from ropewalk.http.router import Router
 from ropewalk.http.submission import checked_reply, submit_requests
 from ropewalk.http.submission import reused as reused
-from ropewalk.runtime.extensions import SITE
-from ropewalk.runtime.handles import PartitionHandle, Reply, ServiceHandle, Types
-from ropewalk.runtime.operations import COMMAND_PARAMETERS, LEVEL_PARAMETERS, SEEN_PARAMETER, Operation
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.service.extensions import SITE
+from ropewalk.runtime.service.handles import PartitionHandle, Reply, ServiceHandle, Types
+from ropewalk.runtime.service.operations import COMMAND_PARAMETERS, LEVEL_PARAMETERS, SEEN_PARAMETER, Operation
+from ropewalk.runtime.service.service import Service
 
 _MEANINGS: Final = {
     "key": "The key.",

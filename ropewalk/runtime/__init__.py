@@ -5,9 +5,14 @@ from typing import TYPE_CHECKING
 from ropewalk.exports import lazy_exports
 
 if TYPE_CHECKING:
-    from ropewalk.runtime.backup import BackupBlobs
+    from ropewalk.runtime.backups.backup import BackupBlobs
     from ropewalk.runtime.cluster.replica_mover import Placement
-    from ropewalk.runtime.extensions import (
+    from ropewalk.runtime.cluster.risks import RISKS, Risk
+    from ropewalk.runtime.node.node import Node, open_node, open_nodes
+    from ropewalk.runtime.partition.calls import Bounds
+    from ropewalk.runtime.partition.resilience_metrics import RESILIENCE
+    from ropewalk.runtime.replicas.repartition import companion_to_divide
+    from ropewalk.runtime.service.extensions import (
         ACCESS_OPERATIONS,
         AFTER_PURGE,
         AT_SITE,
@@ -23,9 +28,8 @@ if TYPE_CHECKING:
         ExtensionKey,
         extend,
     )
-    from ropewalk.runtime.handles import EventWatch, FeedPage, PartitionHandle, Queries, Reply, ServiceHandle
-    from ropewalk.runtime.node import Node, open_node, open_nodes
-    from ropewalk.runtime.operations import (
+    from ropewalk.runtime.service.handles import EventWatch, FeedPage, PartitionHandle, Queries, Reply, ServiceHandle
+    from ropewalk.runtime.service.operations import (
         BYTES,
         COMMAND_PARAMETERS,
         DEADLINE,
@@ -41,15 +45,11 @@ if TYPE_CHECKING:
         Operation,
         Parameter,
     )
-    from ropewalk.runtime.panels import Fact, Panel, Rows
-    from ropewalk.runtime.partition.calls import Bounds
-    from ropewalk.runtime.repartition import companion_to_divide
-    from ropewalk.runtime.resilience_metrics import RESILIENCE
-    from ropewalk.runtime.retention import keep_request_ids
-    from ropewalk.runtime.risks import RISKS, Risk
-    from ropewalk.runtime.scatter_gather import ask_all, ask_all_stale, ask_each, merge_tokens
-    from ropewalk.runtime.service import Companion, Service
-    from ropewalk.runtime.system_tables import SystemSnapshot, SystemTable, SystemTables, WideInt
+    from ropewalk.runtime.service.panels import Fact, Panel, Rows
+    from ropewalk.runtime.service.retention import keep_request_ids
+    from ropewalk.runtime.service.scatter_gather import ask_all, ask_all_stale, ask_each, merge_tokens
+    from ropewalk.runtime.service.service import Companion, Service
+    from ropewalk.runtime.service.system_tables import SystemSnapshot, SystemTable, SystemTables, WideInt
 else:
     __getattr__, __dir__ = lazy_exports(__name__)
 

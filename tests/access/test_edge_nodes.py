@@ -16,7 +16,7 @@ from ropewalk.net.gossip.udp import gossiping
 from ropewalk.replication.caches.edge_node import open_edge, open_proxy
 from ropewalk.replication.caches.limits import PERIOD_S
 from ropewalk.replication.caches.service import with_edges
-from ropewalk.runtime.extensions import SERVERS
+from ropewalk.runtime.service.extensions import SERVERS
 from ropewalk.storage.caches.urls import open_cache
 from tests import patient_httpx as httpx
 from tests.access.secured import Secured, access_folder, bearer, problem, running, secured, trusting

@@ -21,8 +21,8 @@ from ropewalk.core.partition import Partition
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import Rejected
 from ropewalk.http import Router, operations_of
-from ropewalk.runtime.leader_protocol import Ping, Submit
-from ropewalk.runtime.remote_partition import RemotePartition
+from ropewalk.runtime.calls.leader_protocol import Ping, Submit
+from ropewalk.runtime.calls.remote_partition import RemotePartition
 from ropewalk.storage.memory import MemorySegmentStore
 from ropewalk.storage.shared_memory import MemoryRpcTransport, SharedMemory
 from tests.access.secured import secured

@@ -17,8 +17,8 @@ from ropewalk.http.authorization import VERIFIED
 from ropewalk.http.requests import with_body
 from ropewalk.net import Priority
 from ropewalk.replication.sites import at_site
-from ropewalk.runtime.node import open_nodes
-from ropewalk.runtime.operations import Operation
+from ropewalk.runtime.node.node import open_nodes
+from ropewalk.runtime.service.operations import Operation
 from tests import patient_httpx as httpx
 from tests.access.secured import access_folder, bearer, problem, secured, trusting
 from tests.replication.sites.test_companions import Put, apply

@@ -20,7 +20,7 @@ from ropewalk.core.limits import EVENTS_BYTES_KEPT
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.events import ReceivedEvent, following
 from ropewalk.runtime import AFTER_PURGE, BEFORE_PURGE, extend, open_nodes
-from ropewalk.runtime.backup import open_backup
+from ropewalk.runtime.backups.backup import open_backup
 from ropewalk.storage import event_history
 from ropewalk.storage.event_history import EventsKept
 from ropewalk.storage.shared_memory import SharedMemory

@@ -10,7 +10,7 @@ from ropewalk.access import open_guarded_nodes
 from ropewalk.access.key_directory import KeyDirectory
 from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.http.requests import DEADLINE
-from ropewalk.runtime.operations import Operation
+from ropewalk.runtime.service.operations import Operation
 from ropewalk.storage.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.access.secured import access_folder, problem, secured

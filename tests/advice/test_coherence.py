@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from ropewalk.advice.advisor import advise
 from ropewalk.advice.profile import TYPICAL
 from ropewalk.advice.workload_file import workload_of
-from ropewalk.runtime.scale_out import measured_costs
+from ropewalk.runtime.cluster.scale_out import measured_costs
 from tests.advice.workloads import answers
 
 SETTLE = {"name": "settle", "checks": True}

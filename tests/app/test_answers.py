@@ -11,7 +11,7 @@ from ropewalk.app.database.rows.ignored import warn_once
 from ropewalk.app.database.transactions import queue
 from ropewalk.app.database.transactions.transaction import current
 from ropewalk.errors import NotAccepted
-from ropewalk.runtime.replica_set import ReplicaSet
+from ropewalk.runtime.replicas.replica_set import ReplicaSet
 from tests.waiting import until
 
 app, shop, desk, seen = App("answers"), App("shop"), App("desk"), []

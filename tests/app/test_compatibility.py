@@ -12,7 +12,7 @@ import msgspec
 import pytest
 
 from ropewalk import open_engine
-from ropewalk.runtime.restore import read_backup, restore
+from ropewalk.runtime.backups.restore import read_backup, restore
 from tests.app.library_of_04 import library
 
 STORED = Path(__file__).parent / "stored"

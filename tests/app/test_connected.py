@@ -20,11 +20,11 @@ from ropewalk.cli.main import main as cli
 from ropewalk.core.machine import NO_ID, Batch, Received, Request
 from ropewalk.core.mailbox import Delivery, Envelope
 from ropewalk.errors import NotAccepted, Rejected
-from ropewalk.runtime.backup import open_backup
-from ropewalk.runtime.extensions import DEFINITIONS, extend
-from ropewalk.runtime.node import open_nodes
-from ropewalk.runtime.restore import restore
-from ropewalk.runtime.service import Companion
+from ropewalk.runtime.backups.backup import open_backup
+from ropewalk.runtime.backups.restore import restore
+from ropewalk.runtime.node.node import open_nodes
+from ropewalk.runtime.service.extensions import DEFINITIONS, extend
+from ropewalk.runtime.service.service import Companion
 from ropewalk.testing.virtual_time import run_virtual
 from tests.app.connected import (
     Journal,

@@ -13,9 +13,9 @@ from ropewalk.app.node.background import delivery_barrier
 from ropewalk.coordination.workflows.messages import GetRun, ListOverdue, View
 from ropewalk.errors import NotAccepted
 from ropewalk.http.companions import ask_as
+from ropewalk.runtime.calls.rpc_server import INSPECTIONS
 from ropewalk.runtime.partition.calls import Bounds
-from ropewalk.runtime.replica_set import ReplicaSet
-from ropewalk.runtime.rpc_server import INSPECTIONS
+from ropewalk.runtime.replicas.replica_set import ReplicaSet
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.storage.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop

@@ -18,8 +18,8 @@ from ropewalk.events import ReceivedEvent, open_view, with_subscriber
 from ropewalk.events.webhooks import with_webhooks
 from ropewalk.replication.caches import with_edges
 from ropewalk.replication.sites import with_sites
-from ropewalk.runtime.backup import open_backup
-from ropewalk.runtime.restore import restore, restore_divided
+from ropewalk.runtime.backups.backup import open_backup
+from ropewalk.runtime.backups.restore import restore, restore_divided
 from ropewalk.storage import SqliteTables, View
 from ropewalk.testing.virtual_time import run_virtual
 from tests.app.bank import bank

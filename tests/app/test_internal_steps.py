@@ -20,7 +20,7 @@ from ropewalk.coordination.workflows.replay import Replay, Workflow, replayed
 from ropewalk.coordination.workflows.state import BEGUN_DIRECTLY, HAS_UNDO, Entry, What
 from ropewalk.core.codec import encode_value
 from ropewalk.errors import Failed, OutcomeUnknown
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.effects.machines import pause

@@ -19,10 +19,10 @@ from ropewalk.core.machine import Request
 from ropewalk.errors import NotAccepted
 from ropewalk.net.resilience.admission import DEFAULT_PRIORITY
 from ropewalk.observability.rpc_metrics import RPC_COUNTS
+from ropewalk.runtime.calls.leader_proxy import LeaderProxy
 from ropewalk.runtime.cluster import Placement
 from ropewalk.runtime.cluster.promotion import BUSY_PERIOD_S, ROLLBACK_PERIODS
 from ropewalk.runtime.cluster.rollout import RESUME_AFTER_S
-from ropewalk.runtime.leader_proxy import LeaderProxy
 from tests.app.test_overlapping_deploys import BALANCED_S, Instance, fleet, on_a_fleet
 from tests.app.test_queue_splits import split
 from tests.runtime.partition.test_leader import seconds_pass

@@ -12,9 +12,9 @@ from ropewalk.app.node.admin.failed_timers import TimerFilter, failed_timers
 from ropewalk.core.limits import ASIDE_LISTED_MAX
 from ropewalk.http.application import Edge
 from ropewalk.http.builtin_routes.dead_letter_routes import Retried, RetryAside, retry_aside
-from ropewalk.runtime.backup import open_backup
+from ropewalk.runtime.backups.backup import open_backup
 from ropewalk.runtime.partition import purge
-from ropewalk.runtime.repartition import split
+from ropewalk.runtime.replicas.repartition import split
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.storage.sqlite import open_folder
 from tests import patient_httpx as httpx

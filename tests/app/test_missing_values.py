@@ -23,7 +23,7 @@ from ropewalk.app.database.store.schema import prefix_of
 from ropewalk.app.state_machine.deploys import migrations
 from ropewalk.core.machine import IncompatibleCode
 from ropewalk.errors import Rejected
-from ropewalk.runtime.restore import read_backup, restore
+from ropewalk.runtime.backups.restore import read_backup, restore
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
 from tests.app.state_machine.repairs.store import administer

@@ -24,9 +24,9 @@ from ropewalk.host.tasks import background_tasks, open_tasks
 from ropewalk.http.builtin_routes.health import health_of
 from ropewalk.runtime.cluster import Placement
 from ropewalk.runtime.cluster.rollout import RESUME_AFTER_S
-from ropewalk.runtime.extensions import extend
-from ropewalk.runtime.node import open_node
-from ropewalk.runtime.service import Companion
+from ropewalk.runtime.node.node import open_node
+from ropewalk.runtime.service.extensions import extend
+from ropewalk.runtime.service.service import Companion
 from ropewalk.storage.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.runtime.partition.test_leader import seconds_pass

@@ -10,7 +10,7 @@ import pytest
 
 from ropewalk import App, Flow
 from ropewalk.errors import Rejected
-from ropewalk.runtime.backup import open_backup
+from ropewalk.runtime.backups.backup import open_backup
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
 from tests.app.test_event_deploys import connected, run_both

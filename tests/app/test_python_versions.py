@@ -6,7 +6,7 @@ from types import ModuleType
 
 from ropewalk import App
 from ropewalk.app.database.rows.fingerprints import class_names
-from ropewalk.runtime.code_fingerprint import code_fingerprint
+from ropewalk.runtime.determinism.code_fingerprint import code_fingerprint
 
 LATE_NAMES = """
 from dataclasses import dataclass

@@ -27,8 +27,8 @@ from ropewalk.app.node.preflight.replays import replay_findings
 from ropewalk.app.state_machine.deploys import migrations
 from ropewalk.console.discovery import Sources
 from ropewalk.errors import Rejected
-from ropewalk.runtime.backup import open_backup
-from ropewalk.runtime.restore import read_backup, restore
+from ropewalk.runtime.backups.backup import open_backup
+from ropewalk.runtime.backups.restore import read_backup, restore
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.app.state_machine.repairs.store import administer

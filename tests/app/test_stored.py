@@ -19,7 +19,7 @@ import pytest
 from ropewalk import App, Flow, Refuse, open_engine
 from ropewalk.app.database.store.keys import encode_key
 from ropewalk.errors import Rejected
-from ropewalk.runtime.restore import read_backup, restore
+from ropewalk.runtime.backups.restore import read_backup, restore
 from tests.app.bank import bank
 from tests.app.test_deploys import times_100, version
 

@@ -15,9 +15,9 @@ from ropewalk.app.node.local_backend import EmbeddedBackend
 from ropewalk.core.callers import Caller
 from ropewalk.errors import RopewalkError
 from ropewalk.host.tasks import open_tasks
-from ropewalk.runtime.dispatch import Dispatch
-from ropewalk.runtime.read_dispatch import ReadDispatch
-from ropewalk.runtime.shared_node import open_shared_node
+from ropewalk.runtime.calls.dispatch import Dispatch
+from ropewalk.runtime.calls.read_dispatch import ReadDispatch
+from ropewalk.runtime.node.shared_node import open_shared_node
 from ropewalk.storage.read_levels import AtLeast, Stale
 from ropewalk.storage.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual

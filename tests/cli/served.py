@@ -3,8 +3,8 @@
 from starlette.requests import Request
 from starlette.responses import Response
 
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.operations import Operation
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.service.operations import Operation
 from tests.runtime.served import counters, with_operations
 
 SERVICE = counters()

@@ -113,7 +113,7 @@ def test_a_restore_that_fails_leaves_nothing_behind(
     async def fail(*_: object, **__: object) -> None:
         raise OSError(28, "No space left on device")
 
-    monkeypatch.setattr("ropewalk.runtime.restore.copy_snapshot", fail)
+    monkeypatch.setattr("ropewalk.runtime.backups.restore.copy_snapshot", fail)
     (tmp_path / "notes.txt").write_text("mine")
     for folder in (tmp_path, tmp_path / "new"):
         code, output = restore(str(taken), "--engine", f"sqlite:{folder}")

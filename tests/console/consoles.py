@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from ropewalk import Service
 from ropewalk.console.application import Console, console_on
 from ropewalk.http.server import serving
-from ropewalk.runtime.node import Node, open_nodes
+from ropewalk.runtime.node.node import Node, open_nodes
 from ropewalk.storage.engine import Engine
 from ropewalk.storage.memory import MemoryEngine
 from tests import patient_httpx as httpx

@@ -10,7 +10,7 @@ from ropewalk.console.application import console_on
 from ropewalk.console.backup import export_console, restore_console
 from ropewalk.console.messages import GetVisitor, Invite, ListActions, ListUsers, Refused, Role, SignIn
 from ropewalk.console.service import open_own
-from ropewalk.runtime.backup import open_backup
+from ropewalk.runtime.backups.backup import open_backup
 from ropewalk.storage.backup_format import Head
 from ropewalk.storage.sqlite import SqliteEngine, open_folder
 from tests.runtime.town import town

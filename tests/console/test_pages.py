@@ -26,7 +26,7 @@ from ropewalk.coordination.locks.client import connected
 from ropewalk.coordination.locks.service import coordination_of
 from ropewalk.coordination.workflows.client import start
 from ropewalk.core.limits import EVENTS_KEPT
-from ropewalk.runtime.operations import Operation
+from ropewalk.runtime.service.operations import Operation
 from ropewalk.testing.workloads.travel_services import travel
 from tests.console.consoles import JSON, Opened, consoled, stick
 from tests.events.test_subscriptions import Sell, sales

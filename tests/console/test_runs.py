@@ -16,7 +16,7 @@ from ropewalk.coordination.jobs.service import RUNS_JOBS
 from ropewalk.coordination.workflows.client import start, wait_workflow, workflow
 from ropewalk.coordination.workflows.flow import Call, Child
 from ropewalk.coordination.workflows.schedules import workflow_schedule
-from ropewalk.runtime.extensions import extend
+from ropewalk.runtime.service.extensions import extend
 from tests.console.consoles import Opened
 from tests.console.test_actions import act
 from tests.console.test_pages import with_console

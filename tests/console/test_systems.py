@@ -11,8 +11,8 @@ from msgspec.structs import replace
 from ropewalk.core import Finding
 from ropewalk.errors import NotAccepted
 from ropewalk.replication.sites.service import at_site
-from ropewalk.runtime.handles import ServiceHandle
-from ropewalk.runtime.panels import Fact, Panel, Rows
+from ropewalk.runtime.service.handles import ServiceHandle
+from ropewalk.runtime.service.panels import Fact, Panel, Rows
 from ropewalk.systems.clinical.service import clinical
 from ropewalk.systems.commerce.service import commerce_with
 from ropewalk.systems.logistics.service import logistics

@@ -13,7 +13,7 @@ from ropewalk.core.codec import Kind, Record, decode_record, encode_record, enco
 from ropewalk.core.machine import NO_ID, Request
 from ropewalk.core.mailbox import Delivery, Note, Opening, Receipt, Settings
 from ropewalk.core.partition import Partition
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.service.service import Service
 from ropewalk.storage.memory import MemorySegmentStore
 
 S = 10**9

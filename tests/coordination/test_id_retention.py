@@ -18,10 +18,10 @@ from ropewalk.core.lsm import ordered_store
 from ropewalk.core.lsm.ordered_store import StoreSizes
 from ropewalk.core.machine import Batch, Received
 from ropewalk.errors import Rejected
-from ropewalk.runtime.backup import open_backup
-from ropewalk.runtime.node import open_node
-from ropewalk.runtime.repartition import split_together
-from ropewalk.runtime.retention import keep_request_ids
+from ropewalk.runtime.backups.backup import open_backup
+from ropewalk.runtime.node.node import open_node
+from ropewalk.runtime.replicas.repartition import split_together
+from ropewalk.runtime.service.retention import keep_request_ids
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.storage.sqlite import SqliteEngine, open_folder
 from ropewalk.testing.workloads.transactions import Deposit, Move, bank

@@ -24,8 +24,8 @@ from ropewalk.events.webhooks.messages import AddEndpoint, Begin, Endpoint
 from ropewalk.events.webhooks.service import with_webhooks
 from ropewalk.events.webhooks.signatures import secret_text
 from ropewalk.net.http_client.sender import Answer
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.service import Companion
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.service.service import Companion
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.storage.views.port import Present, View, ViewEvent
 from ropewalk.testing.virtual_time import run_virtual

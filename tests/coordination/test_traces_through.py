@@ -18,7 +18,7 @@ from ropewalk.coordination.sagas.worker import working
 from ropewalk.core.companions import Call
 from ropewalk.events.webhooks.service import with_webhooks
 from ropewalk.http.server import serving
-from ropewalk.runtime.node import Node, open_node
+from ropewalk.runtime.node.node import Node, open_node
 from ropewalk.storage.engine import Engine
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.storage.sqlite import SqliteEngine

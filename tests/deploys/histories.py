@@ -25,8 +25,8 @@ from ropewalk.errors import NotAccepted, Rejected, RopewalkError
 from ropewalk.http.application import Edge
 from ropewalk.http.builtin_routes.health import health_of
 from ropewalk.http.clients import transport
-from ropewalk.runtime.backup import open_backup
-from ropewalk.runtime.restore import restore
+from ropewalk.runtime.backups.backup import open_backup
+from ropewalk.runtime.backups.restore import restore
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, seeded, virtual_loop
 from tests import patient_httpx as httpx

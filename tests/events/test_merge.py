@@ -14,9 +14,9 @@ from ropewalk.events import following
 from ropewalk.events.merge import Horizons, TimeMerge
 from ropewalk.host.tasks import background_tasks
 from ropewalk.http.server import serving
-from ropewalk.runtime.online_split import SplitRequest
 from ropewalk.runtime.partition.leader import Leader
 from ropewalk.runtime.partition.local import LocalPartition
+from ropewalk.runtime.service.online_split import SplitRequest
 from ropewalk.testing.virtual_time import run_virtual
 from tests import patient_httpx as httpx
 from tests.app.state_machine.splits.test_events import SUBSCRIBER

@@ -22,10 +22,10 @@ from ropewalk.events.webhooks.messages import RemoveEndpoint, SwitchEndpoint
 from ropewalk.http.builtin_routes.event_routes import COMMIT, CommitCursor
 from ropewalk.http.endpoints import CallOptions
 from ropewalk.http.server import serving
-from ropewalk.runtime import repartition
-from ropewalk.runtime.backup import open_backup
-from ropewalk.runtime.event_readers import forget_reader, readers_in
-from ropewalk.runtime.restore import restore
+from ropewalk.runtime.backups.backup import open_backup
+from ropewalk.runtime.backups.restore import restore
+from ropewalk.runtime.calls.event_readers import forget_reader, readers_in
+from ropewalk.runtime.replicas import repartition
 from ropewalk.storage import EventsKept, event_history
 from ropewalk.storage.memory import MemoryEngine, MemorySegmentStore
 from ropewalk.testing.virtual_time import run_virtual
@@ -347,7 +347,7 @@ def test_a_subscriber_waits_neither_for_timers_nor_for_another_source(partitions
 
 @pytest.mark.anyio
 async def test_one_caller_cannot_take_the_places_of_all_readers(monkeypatch):
-    monkeypatch.setattr("ropewalk.runtime.event_readers.READERS_MAX", 2)
+    monkeypatch.setattr("ropewalk.runtime.calls.event_readers.READERS_MAX", 2)
     ada, bob = Caller("key:ada", ("viewer",)), Caller("key:bob", ("viewer",))
     async with App("source").open("memory:") as node:
         await commit(node, 0, caller=ada)

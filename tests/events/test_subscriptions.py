@@ -31,10 +31,10 @@ from ropewalk.http.clients.client import connect
 from ropewalk.http.server import serving
 from ropewalk.observability.metrics import REGISTRY
 from ropewalk.observability.traces import TRACER
-from ropewalk.runtime.event_readers import forget_reader
-from ropewalk.runtime.handles import ServiceHandle
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.repartition import renumber, split
+from ropewalk.runtime.calls.event_readers import forget_reader
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.replicas.repartition import renumber, split
+from ropewalk.runtime.service.handles import ServiceHandle
 from ropewalk.storage.memory import MemoryEngine
 from tests.spans import collected
 from tests.waiting import Wait, until

@@ -14,8 +14,8 @@ from ropewalk.core.effects import Effect, Publish
 from ropewalk.core.limits import EVENTS_BYTES_KEPT
 from ropewalk.errors import Bug, NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.events.views import ReadModel, open_view
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.repartition import split
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.replicas.repartition import split
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.storage.views.port import Present, View, ViewEvent
 from ropewalk.storage.views.tables import MemoryTables, SqliteTables

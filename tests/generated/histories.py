@@ -24,7 +24,7 @@ from ropewalk.app.state_machine.execution.scheduler import QueueScheduler
 from ropewalk.app.state_machine.splits.requests import CANCEL_CALL, begin_call
 from ropewalk.core.machine import NO_ID, Request
 from ropewalk.errors import NotAccepted, OutcomeUnknown
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.testing.checkers.history import Broken
 from ropewalk.testing.checkers.serializability import SerialRun

@@ -10,7 +10,7 @@ import pytest
 from ropewalk import open_node
 from ropewalk.errors import Damaged
 from ropewalk.http.server import serving
-from ropewalk.runtime.node import Node, open_nodes
+from ropewalk.runtime.node.node import Node, open_nodes
 from ropewalk.storage.backup_format import Head, read_frames
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.storage.shared_memory import SharedMemory

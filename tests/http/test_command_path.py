@@ -18,7 +18,7 @@ FEATURES = (
     "ropewalk.events",
     "ropewalk.http.protocol.zero_copy",
     "ropewalk.replication",
-    "ropewalk.runtime.extensions",
+    "ropewalk.runtime.service.extensions",
     "ropewalk.runtime.partition.inbox",
     "ropewalk.runtime.partition.outbox_sender",
 )

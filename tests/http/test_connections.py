@@ -15,8 +15,8 @@ from ropewalk import open_engine, open_node
 from ropewalk.http.protocol.connections import ConnectionBounds, Connections
 from ropewalk.http.responses import AT_ONCE
 from ropewalk.http.server import serving, serving_application
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.operations import Operation
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.service.operations import Operation
 from tests.runtime.served import counters, with_operations
 from tests.waiting import until
 

@@ -21,7 +21,7 @@ from ropewalk.http.server import serving_application
 from ropewalk.observability.rpc_metrics import RPC_COUNTS
 from ropewalk.observability.span_recorder import Sampler
 from ropewalk.runtime import Placement
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.calls import Bounds
 from ropewalk.storage.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
@@ -380,7 +380,7 @@ def test_commands_gather_before_forwarding_only_under_load_and_never_for_a_lone_
 def test_a_forwarded_command_that_is_shed_gets_no_task_of_its_own(monkeypatch) -> None:
     async def main() -> None:
         async with forwarding(bounds=Bounds(queue_requests_max=100)) as (_, send, responses):
-            monkeypatch.delattr("ropewalk.runtime.dispatch.Dispatch._continue")
+            monkeypatch.delattr("ropewalk.runtime.calls.dispatch.Dispatch._continue")
             for _ in range(200):
                 send()
             await passed(0.1)

@@ -25,9 +25,9 @@ from ropewalk.net.resilience.outcomes import Unreachable
 from ropewalk.observability.span_recorder import Sampler
 from ropewalk.observability.traces import request_span
 from ropewalk.runtime import Placement
-from ropewalk.runtime import leader_protocol as wire
+from ropewalk.runtime.calls import leader_protocol as wire
+from ropewalk.runtime.calls.rpc_server import RpcServer
 from ropewalk.runtime.partition.replica import Replica
-from ropewalk.runtime.rpc_server import RpcServer
 from ropewalk.storage.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual
 from tests.access.secured import problem, secured

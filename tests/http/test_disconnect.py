@@ -8,7 +8,7 @@ import msgspec
 from ropewalk import open_engine, open_node
 from ropewalk.core.chain import Position
 from ropewalk.http.server import serving
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.calls import Bounds
 from tests.http.test_connections import ADD, Answer, connected
 from tests.runtime.served import counters

@@ -13,10 +13,10 @@ from ropewalk import Applied, Entry
 from ropewalk.core.limits import BATCH_BYTES_MAX, COMMAND_BYTES_MAX
 from ropewalk.errors import OutcomeUnknown, Rejected, RopewalkError
 from ropewalk.http.requests import check_query, json_response
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.operations import Operation, Parameter
+from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.calls import Bounds
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.service.operations import Operation, Parameter
+from ropewalk.runtime.service.service import Service
 from tests import patient_httpx as httpx
 from tests.runtime.served import client_of, counters, problem, with_operations
 

@@ -10,9 +10,9 @@ import pytest
 from ropewalk.coordination.locks.service import coordination
 from ropewalk.http.application import document_of
 from ropewalk.http.server import serving
-from ropewalk.runtime.node import open_node
-from ropewalk.runtime.operations import IDEMPOTENCY_KEY, TOKEN
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.node.node import open_node
+from ropewalk.runtime.service.operations import IDEMPOTENCY_KEY, TOKEN
+from ropewalk.runtime.service.service import Service
 from ropewalk.storage.engine import Storage
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.systems.payments.cards.tokens import new_key

@@ -12,7 +12,7 @@ from ropewalk.http import CallOptions, LeaderHandler, Problem, not_found
 from ropewalk.http.requests import EARLIER_ID
 from ropewalk.net import Priority
 from ropewalk.runtime import Reply
-from ropewalk.runtime.rpc_server import LEADER_HANDLERS
+from ropewalk.runtime.calls.rpc_server import LEADER_HANDLERS
 from ropewalk.testing.virtual_time import run_virtual
 from tests.runtime.distant_regions import three_regions
 from tests.runtime.test_handles import COUNTERS, Add

@@ -15,7 +15,7 @@ from ropewalk.errors import Rejected
 from ropewalk.events.webhooks.service import with_webhooks
 from ropewalk.http.application import Edge, document_of
 from ropewalk.http.openapi import openapi
-from ropewalk.runtime.operations import JSON, Operation
+from ropewalk.runtime.service.operations import JSON, Operation
 from ropewalk.testing.workloads.transactions import bank
 from tests.http.test_edge import GREET
 

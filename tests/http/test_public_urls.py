@@ -13,7 +13,7 @@ from ropewalk.http.public_urls import CONFIGURED, headers_to_forward, parse_publ
 from ropewalk.http.server import serving
 from ropewalk.replication.caches.edge_node import open_proxy
 from ropewalk.replication.sites.service import at_site
-from ropewalk.runtime.node import open_nodes
+from ropewalk.runtime.node.node import open_nodes
 from ropewalk.systems.clinical.service import clinical_with
 from ropewalk.systems.logistics.service import logistics_with
 from tests import patient_httpx as httpx

@@ -34,7 +34,7 @@ from ropewalk.http.clients.client import ServiceClient, connect
 from ropewalk.http.endpoints import CallOptions, operation_of, operations_of
 from ropewalk.http.problems import Problem
 from ropewalk.http.router import EncodedRouter, Router, after_number
-from ropewalk.runtime.handles import Reply, ServiceHandle
+from ropewalk.runtime.service.handles import Reply, ServiceHandle
 from tests import patient_httpx as httpx
 from tests.runtime.served import client_of, problem, with_operations
 

@@ -19,7 +19,7 @@ from ropewalk.events.subscriptions import following
 from ropewalk.http.application import SharedEdge, edge_of
 from ropewalk.http.clients.transport import call, open_client
 from ropewalk.http.server import serving
-from ropewalk.runtime.node import Node, open_nodes
+from ropewalk.runtime.node.node import Node, open_nodes
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.workloads.travel_services import Stock, Trip, travel
 from tests import patient_httpx as httpx

@@ -12,7 +12,7 @@ from ropewalk.net.rpc_connection import BUFFER_BYTES_MAX
 from ropewalk.net.unix_rpc import UnixConnection, UnixRpc, connect_rpc
 from ropewalk.net.unix_sockets import connect_unix
 from ropewalk.observability.metrics import REGISTRY
-from ropewalk.runtime.remote_partition import RemotePartition
+from ropewalk.runtime.calls.remote_partition import RemotePartition
 from tests.waiting import until
 
 pytestmark = pytest.mark.anyio

@@ -15,12 +15,12 @@ from starlette.responses import Response
 
 from ropewalk.errors import OutcomeUnknown
 from ropewalk.net.rpc import RpcTransport
-from ropewalk.runtime.handles import PartitionHandle
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.operations import Operation
-from ropewalk.runtime.remote_partition import RemotePartition
-from ropewalk.runtime.rpc_server import RpcServer
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.calls.remote_partition import RemotePartition
+from ropewalk.runtime.calls.rpc_server import RpcServer
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.service.handles import PartitionHandle
+from ropewalk.runtime.service.operations import Operation
+from ropewalk.runtime.service.service import Service
 
 _TURNS_MAX = 8
 

@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 import msgspec
 
 from ropewalk.core.placement import RosterEntry
-from ropewalk.runtime.node import open_nodes
+from ropewalk.runtime.node.node import open_nodes
 from ropewalk.storage.shared_memory import SharedMemory
 
 

@@ -9,9 +9,9 @@ import msgspec
 from ropewalk import Applied, Entry, Service, open_engine, open_node
 from ropewalk.errors import Bug
 from ropewalk.http.server import serving
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.operations import Operation
+from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.calls import Bounds
+from ropewalk.runtime.service.operations import Operation
 from tests import patient_httpx as httpx
 
 

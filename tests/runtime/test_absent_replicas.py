@@ -13,13 +13,13 @@ from ropewalk.host.tasks import background_tasks, open_tasks
 from ropewalk.http.application import Edge
 from ropewalk.http.builtin_routes.health import health_of
 from ropewalk.runtime import Placement
-from ropewalk.runtime.backup import open_backup
+from ropewalk.runtime.backups.backup import open_backup
+from ropewalk.runtime.backups.restore import restore
+from ropewalk.runtime.clocks.guarded_clock import GuardedClock
 from ropewalk.runtime.cluster.pins import LEASE_S, RemotePin
-from ropewalk.runtime.guarded_clock import GuardedClock
-from ropewalk.runtime.node import open_nodes
-from ropewalk.runtime.restore import restore
-from ropewalk.runtime.rewind import rewind
-from ropewalk.runtime.worker import Worker
+from ropewalk.runtime.cluster.rewind import rewind
+from ropewalk.runtime.node.node import open_nodes
+from ropewalk.runtime.replicas.worker import Worker
 from ropewalk.storage.backup_format import read_frames
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.storage.read_levels import STRONG, AtLeast, Stale

@@ -9,11 +9,11 @@ import pytest
 
 from ropewalk.core.machine import NO_ID, Batch, Machine, Outcome, Request, Saved
 from ropewalk.core.partitioning import PartitionId
-from ropewalk.runtime.audit import Audited, audit
-from ropewalk.runtime.node import open_node
+from ropewalk.runtime.node.node import open_node
 from ropewalk.runtime.partition.calls import Bounds
-from ropewalk.runtime.repartition import split
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.replicas.audit import Audited, audit
+from ropewalk.runtime.replicas.repartition import split
+from ropewalk.runtime.service.service import Service
 from ropewalk.storage.segment_store import SegmentStore
 from ropewalk.storage.sqlite import SqliteEngine
 from tests.runtime.counter import Add, apply

@@ -14,11 +14,11 @@ from ropewalk.coordination.two_phase_commit import Decision
 from ropewalk.core.consistent_cut import Reached, reached
 from ropewalk.errors import Damaged, NotAccepted, Rejected
 from ropewalk.http.companions import CallOptions
-from ropewalk.runtime.backup import open_backup
+from ropewalk.runtime.backups.backup import open_backup
+from ropewalk.runtime.backups.restore import restore
 from ropewalk.runtime.cluster import Cluster
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.calls import Bounds
-from ropewalk.runtime.restore import restore
 from ropewalk.storage.backup_format import Frame, read_frames
 from ropewalk.storage.engine import Engine
 from ropewalk.storage.memory import MemoryEngine

@@ -12,10 +12,10 @@ from ropewalk import open_node
 from ropewalk.core.machine import Program
 from ropewalk.errors import Damaged, NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.runtime.cluster import Member, membership, replica_comparison
-from ropewalk.runtime.node import Node, open_nodes
+from ropewalk.runtime.node.node import Node, open_nodes
 from ropewalk.runtime.partition import local, log_scrubber
 from ropewalk.runtime.partition.replica import Replica
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.service.service import Service
 from ropewalk.storage import shared_memory
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.storage.shared_memory import MemoryRpcTransport, SharedMemory, SharedMemoryLog

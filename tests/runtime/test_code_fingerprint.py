@@ -8,7 +8,7 @@ from types import ModuleType
 import pytest
 
 from ropewalk.app.embedding.workers import _code_of
-from ropewalk.runtime.code_fingerprint import code_fingerprint
+from ropewalk.runtime.determinism.code_fingerprint import code_fingerprint
 
 SOURCE = """
 from typing import Annotated

@@ -17,8 +17,8 @@ from ropewalk.core.machine import NO_ID, Request
 from ropewalk.core.partition import Partition
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import NotDeterministic, OutcomeUnknown
-from ropewalk.runtime.determinism_check import DeterminismChecker, Difference
-from ropewalk.runtime.service_loader import origin_of
+from ropewalk.runtime.determinism.determinism_check import DeterminismChecker, Difference
+from ropewalk.runtime.service.service_loader import origin_of
 from ropewalk.storage.memory import MemorySegmentStore
 from tests import patient_httpx as httpx
 from tests.cli.running import running
@@ -135,7 +135,7 @@ def test_a_reloaded_module_is_searched_again(tmp_path, monkeypatch):
 
 def test_a_module_is_searched_again_while_it_is_imported_or_if_the_check_is_requested(tmp_path, monkeypatch):
     source = """
-from ropewalk.runtime.service_loader import origin_of
+from ropewalk.runtime.service.service_loader import origin_of
 from tests.runtime.served import counters
 
 assert origin_of(counters()) is None
@@ -154,7 +154,7 @@ import asyncio
 import msgspec
 from ropewalk import Applied, Service
 from ropewalk.core.machine import Saved
-from ropewalk.runtime.determinism_check import DeterminismChecker
+from ropewalk.runtime.determinism.determinism_check import DeterminismChecker
 
 class Come(msgspec.Struct, tag=True):
     buyer: str

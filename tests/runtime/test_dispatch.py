@@ -10,8 +10,8 @@ from ropewalk.core.machine import Request
 from ropewalk.errors import OutcomeUnknown
 from ropewalk.host.tasks import open_tasks
 from ropewalk.net.resilience.admission import DEFAULT_PRIORITY
-from ropewalk.runtime.dispatch import Dispatch
-from ropewalk.runtime.placed_partition import PlacedPartition
+from ropewalk.runtime.calls.dispatch import Dispatch
+from ropewalk.runtime.calls.placed_partition import PlacedPartition
 from tests.app.state_machine.spanning_commands.test_faults import A, C, Story, add, usual_bounds  # noqa: F401
 from tests.runtime.partition.test_leader import seconds_pass
 from tests.runtime.test_handles import added

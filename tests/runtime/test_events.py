@@ -12,9 +12,9 @@ from ropewalk.core.keyed import Applied, Entry
 from ropewalk.core.machine import Event
 from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.host.tasks import background_tasks
-from ropewalk.runtime.node import Node, open_node
+from ropewalk.runtime.node.node import Node, open_node
 from ropewalk.runtime.partition.event_waiters import EventWaiters
-from ropewalk.runtime.service import Companion, Service
+from ropewalk.runtime.service.service import Companion, Service
 from ropewalk.storage.memory import MemoryEngine
 from tests.runtime.town import SOURCE, TARGET, Fill, Pay, town
 from tests.waiting import Wait

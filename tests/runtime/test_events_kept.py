@@ -12,10 +12,10 @@ from ropewalk import Applied, Entry, Publish, Service, open_engine, open_node
 from ropewalk.core.event_feed import Feed
 from ropewalk.core.machine import Event
 from ropewalk.errors import NotAccepted
-from ropewalk.runtime.handles import ServiceHandle
 from ropewalk.runtime.partition.calls import Bounds
 from ropewalk.runtime.partition.event_waiters import EventWaiters
-from ropewalk.runtime.repartition import split
+from ropewalk.runtime.replicas.repartition import split
+from ropewalk.runtime.service.handles import ServiceHandle
 from ropewalk.storage.event_history import EventsKept, feed_with
 from ropewalk.storage.memory import MemoryEngine, MemorySegmentStore
 from ropewalk.storage.shared_memory import CommonLog, SharedMemory

@@ -10,7 +10,7 @@ from ropewalk.coordination.sagas.service import SAGAS
 from ropewalk.errors import Rejected
 from ropewalk.http.application import METRICS
 from ropewalk.runtime import Companion, ExtensionKey, extend
-from ropewalk.runtime.extensions import PLAN
+from ropewalk.runtime.service.extensions import PLAN
 from tests.runtime.counter import Command, apply
 
 PLAIN = Service.keyed("counters", commands=Command, value=int, apply=apply)

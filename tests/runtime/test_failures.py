@@ -20,7 +20,7 @@ from ropewalk.errors import Failed, NotAccepted, OutcomeUnknown
 from ropewalk.http.application import Edge
 from ropewalk.http.builtin_routes.dead_letter_routes import Retried, RetryAside, retry_aside
 from ropewalk.http.builtin_routes.health import health_of
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.calls import Bounds
 from ropewalk.runtime.partition.local import lead
 from ropewalk.storage.files import FileSnapshots

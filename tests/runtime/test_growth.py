@@ -14,8 +14,8 @@ from ropewalk.errors import Damaged, NotAccepted, Rejected
 from ropewalk.host.tasks import open_tasks
 from ropewalk.http.builtin_routes.health import health_of
 from ropewalk.runtime import Placement
-from ropewalk.runtime.node import open_nodes
-from ropewalk.runtime.worker import Worker
+from ropewalk.runtime.node.node import open_nodes
+from ropewalk.runtime.replicas.worker import Worker
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.storage.shared_memory import MemoryRpcTransport
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop

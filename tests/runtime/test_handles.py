@@ -9,7 +9,7 @@ from ropewalk import Applied, Entry, Publish, Service, open_node
 from ropewalk.core.codec import encode_value
 from ropewalk.core.machine import NO_ID, Request
 from ropewalk.core.mailbox import Delivery, Envelope
-from ropewalk.runtime.handles import PartitionHandle, ServiceHandle
+from ropewalk.runtime.service.handles import PartitionHandle, ServiceHandle
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.storage.read_levels import STRONG
 

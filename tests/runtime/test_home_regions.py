@@ -14,7 +14,7 @@ from ropewalk.host.tasks import background_tasks, open_tasks
 from ropewalk.runtime import Placement
 from ropewalk.runtime.cluster import Member, PartitionAt
 from ropewalk.runtime.cluster.home_regions import HomeRegions
-from ropewalk.runtime.service import Companion
+from ropewalk.runtime.service.service import Companion
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.storage.shared_memory import SharedMemory
 from tests.runtime.test_handles import COUNTERS, Add

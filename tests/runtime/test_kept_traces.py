@@ -25,7 +25,7 @@ from ropewalk.observability.trace_buffer import (
     KeptSpan,
     TraceBuffer,
 )
-from ropewalk.runtime.operations import Operation
+from ropewalk.runtime.service.operations import Operation
 from tests import patient_httpx as httpx
 
 

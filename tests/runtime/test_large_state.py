@@ -10,9 +10,9 @@ from ropewalk import Applied, At, Service, open_node
 from ropewalk.core.lsm import ordered_store
 from ropewalk.core.lsm.ordered_store import StoreSizes
 from ropewalk.errors import Damaged, RopewalkError
-from ropewalk.runtime.audit import audit
-from ropewalk.runtime.backup import open_backup
-from ropewalk.runtime.repartition import split
+from ropewalk.runtime.backups.backup import open_backup
+from ropewalk.runtime.replicas.audit import audit
+from ropewalk.runtime.replicas.repartition import split
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.storage.sqlite import SqliteEngine, open_folder
 from tests.runtime.test_backup import restored

@@ -10,8 +10,8 @@ from starlette.responses import Response
 
 from ropewalk.observability.escaping import escaped_traceback
 from ropewalk.observability.logs import TextFormatter
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.operations import Operation
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.service.operations import Operation
 from tests.runtime.served import client_of, counters, with_operations
 
 FORGED = "a\nERROR forged\r\x1b[31m\u2028"

@@ -8,7 +8,7 @@ import pytest
 
 from ropewalk import open_node
 from ropewalk.host.memory_limit import private_bytes
-from ropewalk.runtime.memory_notice import memory_notice
+from ropewalk.runtime.node.memory_notice import memory_notice
 from ropewalk.storage.memory import MemoryEngine
 from tests.access.test_purge import Put, notes
 from tests.requirements import skip_as_impossible
@@ -22,7 +22,7 @@ def on_linux():
 
 def test_a_node_near_its_limit_has_a_notice_that_names_its_largest_state(monkeypatch):
     async def report(limit_bytes):
-        monkeypatch.setattr("ropewalk.runtime.node.memory_bytes_max", lambda: limit_bytes)
+        monkeypatch.setattr("ropewalk.runtime.node.node.memory_bytes_max", lambda: limit_bytes)
         async with open_node(notes(), MemoryEngine(), check=False) as node:
             for key in "abc":
                 await node.call(Put(key, "x" * 900_000))

@@ -16,7 +16,7 @@ from ropewalk.coordination.locks.client import Coordination, connected
 from ropewalk.coordination.locks.service import coordination
 from ropewalk.http.builtin_routes.health import health_of
 from ropewalk.observability.metrics import REGISTRY
-from ropewalk.runtime.monotonic_clock import SteadyClock
+from ropewalk.runtime.clocks.monotonic_clock import SteadyClock
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.virtual_time import VirtualLoop, run_virtual
 

@@ -17,7 +17,7 @@ from ropewalk.core.machine import Batch, Outcome
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import Damaged, NotAccepted, Rejected
 from ropewalk.events.webhooks.service import with_webhooks
-from ropewalk.runtime.service import Companion
+from ropewalk.runtime.service.service import Companion
 from ropewalk.storage.engine import Storage
 from ropewalk.storage.memory import MemoryEngine, MemoryLog
 from ropewalk.storage.segment_store import SegmentStore

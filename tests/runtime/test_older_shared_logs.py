@@ -70,7 +70,7 @@ def test_a_node_starts_while_another_sends_messages(cluster):  # noqa: F811
 
 @pytest.mark.parametrize("evidence", ["roster", "folder"])
 def test_a_lost_log_is_refused_until_its_loss_is_accepted(cluster, evidence, monkeypatch):  # noqa: F811
-    monkeypatch.setattr("ropewalk.runtime.older_partitions._BEHIND_S", 0)
+    monkeypatch.setattr("ropewalk.runtime.replicas.older_partitions._BEHIND_S", 0)
     emptied = Cluster(cluster._url.partition("&namespace")[0], cluster.folder / "emptied")
 
     async def main():
@@ -98,7 +98,7 @@ def test_a_lost_log_is_refused_until_its_loss_is_accepted(cluster, evidence, mon
 
 
 def test_a_new_service_may_begin_on_an_emptied_node(cluster, monkeypatch):  # noqa: F811
-    monkeypatch.setattr("ropewalk.runtime.older_partitions._BEHIND_S", 0)
+    monkeypatch.setattr("ropewalk.runtime.replicas.older_partitions._BEHIND_S", 0)
 
     async def main():
         await (engine := cluster.engine("a")).read_roster()
@@ -113,7 +113,7 @@ def test_a_new_service_may_begin_on_an_emptied_node(cluster, monkeypatch):  # no
 
 
 def test_a_log_from_before_the_last_start_is_refused_without_any_message(cluster, monkeypatch):  # noqa: F811
-    monkeypatch.setattr("ropewalk.runtime.older_partitions._BEHIND_S", 0)
+    monkeypatch.setattr("ropewalk.runtime.replicas.older_partitions._BEHIND_S", 0)
     restored = Cluster(cluster._url.partition("&namespace")[0], cluster.folder / "restored")
 
     async def main():

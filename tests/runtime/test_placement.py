@@ -11,7 +11,7 @@ from ropewalk import open_node
 from ropewalk.errors import Rejected
 from ropewalk.host.tasks import background_tasks, open_tasks
 from ropewalk.runtime import Bounds, Placement
-from ropewalk.runtime.placed_partition import NoReplica
+from ropewalk.runtime.calls.placed_partition import NoReplica
 from ropewalk.storage.read_levels import AtLeast, Stale
 from ropewalk.storage.shared_memory import CommonLog, SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop

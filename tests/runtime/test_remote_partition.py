@@ -19,14 +19,14 @@ from ropewalk.net.disconnects import CALLER, ClientConnection
 from ropewalk.net.resilience.admission import DEFAULT_PRIORITY
 from ropewalk.net.rpc import Handler
 from ropewalk.observability.traces import TRACER
-from ropewalk.runtime import leader_protocol as wire
-from ropewalk.runtime import rpc_server
-from ropewalk.runtime.dispatch import Dispatch
-from ropewalk.runtime.handles import Answers, PartitionHandle
+from ropewalk.runtime.calls import leader_protocol as wire
+from ropewalk.runtime.calls import rpc_server
+from ropewalk.runtime.calls.dispatch import Dispatch
+from ropewalk.runtime.calls.placed_partition import PlacedPartition
+from ropewalk.runtime.calls.remote_partition import RemotePartition
+from ropewalk.runtime.calls.rpc_server import RpcServer
 from ropewalk.runtime.partition.local import LocalPartition
-from ropewalk.runtime.placed_partition import PlacedPartition
-from ropewalk.runtime.remote_partition import RemotePartition
-from ropewalk.runtime.rpc_server import RpcServer
+from ropewalk.runtime.service.handles import Answers, PartitionHandle
 from ropewalk.storage.read_levels import STRONG, AtLeast, Stale
 from ropewalk.storage.shared_memory import MemoryRpcTransport, SharedMemory
 from tests.runtime.test_handles import COUNTERS, Add, added
@@ -274,7 +274,7 @@ def test_a_call_waits_while_nobody_says_who_leads_and_then_goes_to_one_process()
 
 
 def test_who_waits_for_a_leader_that_has_ended_learns_it_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ropewalk.runtime.remote_partition._ATTEMPT_S", 3_600.0)
+    monkeypatch.setattr("ropewalk.runtime.calls.remote_partition._ATTEMPT_S", 3_600.0)
 
     async def scenario() -> None:
         shared = SharedMemory()
@@ -303,8 +303,8 @@ def test_who_waits_for_a_leader_that_has_ended_learns_it_at_once(monkeypatch: py
 
 
 def test_who_waits_for_a_leader_that_is_silent_asks_the_next_one(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ropewalk.runtime.remote_partition._ATTEMPT_S", 3_600.0)
-    monkeypatch.setattr("ropewalk.runtime.remote_partition._PING_S", 0.01)
+    monkeypatch.setattr("ropewalk.runtime.calls.remote_partition._ATTEMPT_S", 3_600.0)
+    monkeypatch.setattr("ropewalk.runtime.calls.remote_partition._PING_S", 0.01)
 
     async def scenario() -> None:
         shared = SharedMemory()

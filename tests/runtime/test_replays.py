@@ -11,7 +11,7 @@ import pytest
 
 from ropewalk import Applied, Entry, Publish, Service, open_engine, open_node
 from ropewalk.errors import Damaged, NotDeterministic
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 
 
 class Come(msgspec.Struct, frozen=True, tag=True):

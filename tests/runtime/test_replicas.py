@@ -17,7 +17,7 @@ from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.host.tasks import Tasks, background_tasks, open_tasks
 from ropewalk.net.rpc import Handler
 from ropewalk.runtime.cluster import Cluster
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition import checkpoints
 from ropewalk.runtime.partition.calls import Bounds
 from ropewalk.storage.log import LogRecord

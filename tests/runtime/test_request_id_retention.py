@@ -11,8 +11,8 @@ from ropewalk.errors import Rejected
 from ropewalk.http.builtin_routes.health import health_of
 from ropewalk.observability.metrics import REGISTRY
 from ropewalk.runtime import keep_request_ids
+from ropewalk.runtime.backups.restore import read_backup, restore
 from ropewalk.runtime.cluster.replica_comparison import ReplicaComparer
-from ropewalk.runtime.restore import read_backup, restore
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.storage.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual

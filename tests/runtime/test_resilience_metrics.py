@@ -21,7 +21,7 @@ from ropewalk.net.resilience.limits import (
 )
 from ropewalk.net.resilience.retries import Idempotency
 from ropewalk.runtime.partition.calls import Bounds, Call, CallQueue
-from ropewalk.runtime.resilience_metrics import ResilienceMetrics
+from ropewalk.runtime.partition.resilience_metrics import ResilienceMetrics
 from ropewalk.testing.virtual_time import run_virtual
 
 

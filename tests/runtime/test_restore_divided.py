@@ -12,10 +12,10 @@ from ropewalk.coordination.transactions.client import transact
 from ropewalk.errors import Rejected
 from ropewalk.http.companions import CallOptions
 from ropewalk.runtime import BACKUP_BLOBS, BackupBlobs, extend
-from ropewalk.runtime.extensions import BACKUP_OMITS
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.restore import restore_divided
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.backups.restore import restore_divided
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.service.extensions import BACKUP_OMITS
+from ropewalk.runtime.service.service import Service
 from ropewalk.storage.blobs.files import FileBlobs
 from ropewalk.storage.blobs.port import BlobRef
 from ropewalk.storage.memory import MemoryEngine

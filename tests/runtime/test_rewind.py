@@ -17,8 +17,8 @@ from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.events.webhooks.service import with_webhooks
 from ropewalk.http.builtin_routes.health import health_of
 from ropewalk.replication.sites.service import at_site, with_sites
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.rewind import Ahead, rewind
+from ropewalk.runtime.cluster.rewind import Ahead, rewind
+from ropewalk.runtime.node.node import Node
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.storage.sqlite import SqliteEngine
 from ropewalk.systems.media.service import titles_with

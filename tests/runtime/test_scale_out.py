@@ -12,8 +12,8 @@ from benchmarks.rows.scale_out import _bounds, _query_cost
 from ropewalk import open_engine, open_node
 from ropewalk.app.callables.calls.functions import Options
 from ropewalk.app.node.local_backend import EmbeddedBackend
-from ropewalk.runtime.online_split import SPLITTER, SplitRequest
-from ropewalk.runtime.scale_out import CommandScaling, ScaleOutCosts, measured_costs
+from ropewalk.runtime.cluster.scale_out import CommandScaling, ScaleOutCosts, measured_costs
+from ropewalk.runtime.service.online_split import SPLITTER, SplitRequest
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tools.reference.measured import RESULTS
 from tools.reference.scale_out import capacity_tables, costs_in

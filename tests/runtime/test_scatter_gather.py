@@ -11,7 +11,7 @@ from ropewalk import Applied, AtLeast, Entry, Service, Stale
 from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import Failed, Rejected
 from ropewalk.http.clients.transport import ask, keys, open_client
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from tests import patient_httpx as httpx
 from tests.runtime.served import client_of, problem
 

@@ -70,7 +70,7 @@ def test_a_newer_worker_with_other_code_takes_the_lead(tmp_path, caplog):
 def test_a_worker_neither_follows_nor_replaces_a_leader_of_a_distant_release(tmp_path, monkeypatch):
     async def main():
         url = f"sqlite:{tmp_path}"
-        monkeypatch.setattr("ropewalk.runtime.shared_node.RELEASE", "0.2")
+        monkeypatch.setattr("ropewalk.runtime.node.shared_node.RELEASE", "0.2")
         async with open_shared_node(counters(), url) as old:
             monkeypatch.undo()
             for service in counters(), counters(factor=10):

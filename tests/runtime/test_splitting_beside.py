@@ -9,9 +9,9 @@ from ropewalk.coordination.transactions.client import transact, transactions
 from ropewalk.coordination.two_phase_commit import Decision
 from ropewalk.errors import Damaged, OutcomeUnknown
 from ropewalk.http.companions import CallOptions
-from ropewalk.runtime.node import open_node
-from ropewalk.runtime.repartition import renumber, split
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.node.node import open_node
+from ropewalk.runtime.replicas.repartition import renumber, split
+from ropewalk.runtime.service.service import Service
 from ropewalk.storage.sqlite import SqliteEngine
 from ropewalk.testing.workloads.transactions import Account, Deposit, Move, bank
 from tests.waiting import until

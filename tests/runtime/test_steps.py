@@ -10,9 +10,9 @@ from ropewalk.core.chain import Position
 from ropewalk.core.consistent_cut import Reached, newest_closed_cut
 from ropewalk.core.mailbox import MailCounts
 from ropewalk.http.server import serving
-from ropewalk.runtime.backup import CannotResume, open_backup, open_step
-from ropewalk.runtime.extensions import BACKUP_OMITS, extend
-from ropewalk.runtime.node import open_nodes
+from ropewalk.runtime.backups.backup import CannotResume, open_backup, open_step
+from ropewalk.runtime.node.node import open_nodes
+from ropewalk.runtime.service.extensions import BACKUP_OMITS, extend
 from ropewalk.storage.backup_format import Head, Records, StepRequest, positions_of, read_frames
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.storage.shared_memory import SharedMemory

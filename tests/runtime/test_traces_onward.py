@@ -12,7 +12,7 @@ from opentelemetry.sdk.trace import ReadableSpan
 
 from ropewalk import Applied, At, Entry, Publish, Replied, Send, Service
 from ropewalk.observability.traces import TRACER, below, headers_of
-from ropewalk.runtime.node import Node, open_node
+from ropewalk.runtime.node.node import Node, open_node
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.storage.sqlite import SqliteEngine
 from tests.spans import collected
@@ -116,7 +116,7 @@ def test_a_trace_goes_on_after_a_crash(tmp_path: Path, monkeypatch: pytest.Monke
     collected().clear()
     with monkeypatch.context() as patch:
         # The parcel is still on its way at the crash. What is replayed afterwards leaves no span.
-        patch.setattr("ropewalk.runtime.replica_set.ReplicaSet.deliver", deliver_nothing)
+        patch.setattr("ropewalk.runtime.replicas.replica_set.ReplicaSet.deliver", deliver_nothing)
         with pytest.raises(_Killed):
             asyncio.run(begin())
     assert {span.name for span in spans()} >= {"caller", "apply"}

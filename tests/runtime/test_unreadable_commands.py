@@ -16,7 +16,7 @@ from ropewalk.core.mailbox import Delivery, Envelope, Mailbox
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.core.trace_context import Traces
 from ropewalk.errors import Damaged, Failed, NotDeterministic, Rejected, RopewalkError
-from ropewalk.runtime.node import open_nodes
+from ropewalk.runtime.node.node import open_nodes
 from ropewalk.runtime.partition.outbox_sender import OutboxSender
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.workloads.transactions import Abort, Commit, Deposit, Hold, Move, bank

@@ -17,9 +17,9 @@ from ropewalk.errors import NotAccepted, OutcomeUnknown
 from ropewalk.events.views import open_view
 from ropewalk.host.tasks import open_tasks
 from ropewalk.observability.metrics import JOB_QUEUES
-from ropewalk.runtime.extensions import extend
-from ropewalk.runtime.inspections import Inspection
-from ropewalk.runtime.remote_partition import RemotePartition
+from ropewalk.runtime.calls.inspections import Inspection
+from ropewalk.runtime.calls.remote_partition import RemotePartition
+from ropewalk.runtime.service.extensions import extend
 from ropewalk.storage.read_levels import STRONG, Stale
 from ropewalk.storage.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import virtual_loop

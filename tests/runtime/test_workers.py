@@ -10,9 +10,9 @@ from msgspec.structs import replace
 from benchmarks import players
 from ropewalk.net.resilience.outcomes import Unreachable
 from ropewalk.net.unix_rpc import open_unix_mesh
-from ropewalk.runtime.node import open_nodes
-from ropewalk.runtime.remote_partition import RemotePartition
-from ropewalk.runtime.worker import Worker
+from ropewalk.runtime.calls.remote_partition import RemotePartition
+from ropewalk.runtime.node.node import open_nodes
+from ropewalk.runtime.replicas.worker import Worker
 from ropewalk.storage.shared_memory import MemoryRpcTransport, SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.runtime.test_handles import COUNTERS, Add

@@ -50,7 +50,7 @@ from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import Failed, InvalidResult, OutcomeUnknown, Rejected, RopewalkError
 from ropewalk.http.endpoints import CallOptions
 from ropewalk.replication.sites.service import at_site, with_sites
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.storage.sqlite import SqliteEngine
 from ropewalk.testing.simulation.user_service import run_own

@@ -6,7 +6,7 @@ import msgspec
 
 from ropewalk.core.effects import At, Publish, Replied, Send
 from ropewalk.core.keyed import Applied, Entry
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.service.service import Service
 
 
 class Fill(msgspec.Struct, frozen=True, tag=True):

@@ -14,8 +14,8 @@ from ropewalk.coordination.jobs.messages import Poll
 from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.events.webhooks.service import with_webhooks
 from ropewalk.net.http_client.sender import Answer
-from ropewalk.runtime.extensions import LEADER_TASK, extend
-from ropewalk.runtime.service import Companion, Service
+from ropewalk.runtime.service.extensions import LEADER_TASK, extend
+from ropewalk.runtime.service.service import Companion, Service
 from ropewalk.startup.options import resolve_options
 from ropewalk.storage.identity import resume_all
 from ropewalk.storage.memory import MemoryEngine

@@ -13,7 +13,7 @@ from ropewalk.cli.launch.foreground import node_options_of
 from ropewalk.cli.launch.serve import serve, serve_options
 from ropewalk.errors import Rejected
 from ropewalk.runtime.cluster import Placement
-from ropewalk.runtime.retention import keep_request_ids
+from ropewalk.runtime.service.retention import keep_request_ids
 from ropewalk.startup.nodes import configured_engine
 from ropewalk.startup.options import OPTIONS, resolve_options
 from ropewalk.startup.variables import with_variables

@@ -9,7 +9,7 @@ from ropewalk import Applied, Entry, Service
 from ropewalk.core.keyed import KeyedMachine
 from ropewalk.core.lsm.ordered_store import StoreSizes
 from ropewalk.core.partitioning import PartitionId
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.calls import Bounds
 from ropewalk.storage.segment_store import SegmentStore, open_store
 

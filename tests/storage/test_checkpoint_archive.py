@@ -15,7 +15,7 @@ from ropewalk import open_node
 from ropewalk.core.chain import START, Position
 from ropewalk.core.machine import Saved
 from ropewalk.errors import Damaged, NotAccepted, OutcomeUnknown, Rejected
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.checkpoint_uploader import CheckpointUploader
 from ropewalk.runtime.partition.checkpoints import Checkpoints
 from ropewalk.runtime.partition.recovery import borrow_snapshot, has_records_after

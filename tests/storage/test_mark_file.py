@@ -14,8 +14,8 @@ from ropewalk.core.chain import Head, Position
 from ropewalk.core.codec import Kind, Record, encode_record
 from ropewalk.core.partition import Partition
 from ropewalk.errors import Damaged
-from ropewalk.runtime.audit import audit
 from ropewalk.runtime.partition.recovery import load_snapshot
+from ropewalk.runtime.replicas.audit import audit
 from ropewalk.storage.engine import Storage
 from ropewalk.storage.high_water_mark import Mark
 from ropewalk.storage.sqlite import FileMarker, SqliteEngine

@@ -20,7 +20,7 @@ import pytest
 from ropewalk import open_node
 from ropewalk.core.lsm.sstable import file_number
 from ropewalk.errors import Damaged, NotAccepted, OutcomeUnknown
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from ropewalk.storage import files, sqlite
 from ropewalk.storage.sqlite import SqliteEngine
 from tests.storage.journals import BOUNDS, Note, journals, noted

@@ -11,7 +11,7 @@ from ropewalk.core.chain import Position
 from ropewalk.core.machine import NO_ID, Request
 from ropewalk.errors import NotAccepted
 from ropewalk.host.tasks import background_tasks
-from ropewalk.runtime.node import open_node
+from ropewalk.runtime.node.node import open_node
 from ropewalk.storage.log import LogRecord
 from ropewalk.storage.shared_memory import SharedMemory
 from ropewalk.testing.cluster.fault_run import CLIENTS, FaultListener, Progress, Ran, run_on_nodes

@@ -27,7 +27,7 @@ from ropewalk.http import problems
 from ropewalk.http.application import document_of
 from ropewalk.observability.metrics import REGISTRY
 from ropewalk.replication.sites.service import at_site
-from ropewalk.runtime.scale_out import COSTS_FILE
+from ropewalk.runtime.cluster.scale_out import COSTS_FILE
 from ropewalk.systems.clinical.service import clinical
 from ropewalk.systems.commerce.service import commerce
 from ropewalk.systems.logistics.service import logistics

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
-from ropewalk.runtime.operations import (
+from ropewalk.runtime.service.operations import (
     DEADLINE_PARAMETER,
     KEY_PARAMETER,
     LEVEL_PARAMETERS,

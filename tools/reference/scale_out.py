@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import msgspec
 
-from ropewalk.runtime.scale_out import CommandKind, CommandScaling, ScaleOutCosts, measured_costs
+from ropewalk.runtime.cluster.scale_out import CommandKind, CommandScaling, ScaleOutCosts, measured_costs
 from tools.reference.markdown import table
 
 _WORDS: Final[dict[CommandKind, str]] = {

@@ -15,7 +15,7 @@ import numpy as np
 from ropewalk import Applied, Entry, Service, open_node
 from ropewalk.errors import NotAccepted, OutcomeUnknown
 from ropewalk.host.tasks import open_tasks
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from ropewalk.storage.engine import Engine
 
 _WARM_S: Final = 0.2

@@ -16,8 +16,8 @@ from ropewalk.app.callables.registry import APP_CODE, Registry
 from ropewalk.app.database.transactions.link_gate import LinkLease
 from ropewalk.app.state_machine.followed_tables.messages import followed_tables
 from ropewalk.errors import Rejected
-from ropewalk.runtime.extensions import ADDED_LEADER_TASKS, extend
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.service.extensions import ADDED_LEADER_TASKS, extend
+from ropewalk.runtime.service.service import Service
 
 AppAddresses = Sequence[tuple[str, str]]
 """Pairs of an app's name and a database's address. An empty name stands for the node's only app."""

@@ -24,7 +24,7 @@ from ropewalk.coordination.jobs.messages import ITEMS, AppendItems, GetItems, It
 from ropewalk.core.refusals import Refused
 from ropewalk.errors import NotAccepted
 from ropewalk.host.tasks import open_tasks
-from ropewalk.runtime.handles import ServiceHandle
+from ropewalk.runtime.service.handles import ServiceHandle
 
 APPEND_PATH: Final = "/job-leases/items"
 

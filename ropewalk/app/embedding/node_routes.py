@@ -17,7 +17,7 @@ from starlette.types import Receive, Scope, Send
 from ropewalk.host.tasks import open_tasks
 from ropewalk.net.security.local_key import announced_key
 from ropewalk.net.urls import is_local_host
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from ropewalk.storage.engine import Engine
 
 if TYPE_CHECKING:

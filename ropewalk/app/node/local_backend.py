@@ -25,13 +25,13 @@ from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.net.resilience.deadlines import Deadline
 from ropewalk.net.resilience.retries import Failure, Idempotency, persistent_pause_s
-from ropewalk.runtime.handles import ServiceHandle
+from ropewalk.runtime.service.handles import ServiceHandle
 
 if TYPE_CHECKING:
     from starlette.types import ASGIApp, Receive, Scope, Send
 
     from ropewalk.app.callables.calls.router_callers import Identify
-    from ropewalk.runtime.node import Node
+    from ropewalk.runtime.node.node import Node
 
 T = TypeVar("T")
 
@@ -252,6 +252,6 @@ async def retrying(
 
 
 def _refuses_writes(node: ServiceHandle | None) -> bool:
-    from ropewalk.runtime.node import Node
+    from ropewalk.runtime.node.node import Node
 
     return isinstance(node, Node) and bool(node.cluster.hold.refusal())

@@ -19,7 +19,7 @@ from ropewalk.errors import sentence
 
 if TYPE_CHECKING:
     from ropewalk.coordination.jobs.machine import JobMachine
-    from ropewalk.runtime.node import Node
+    from ropewalk.runtime.node.node import Node
 
 _BEHIND_S: Final = 300
 """How late a queue's first command may be without a known obstacle."""

@@ -45,7 +45,7 @@ from ropewalk.coordination.workflows.replay import missing, workflow_of
 from ropewalk.coordination.workflows.selections import RunsChanged
 from ropewalk.coordination.workflows.service import WORKFLOWS
 from ropewalk.coordination.workflows.state import RETRYING, Entry, State
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.service.service import Service
 
 _ENDED: Final = (State.COMPLETED, State.COMPENSATED, State.ABANDONED)
 _STATES: Final = click.Choice([*map(str, State), RETRYING])

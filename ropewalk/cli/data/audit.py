@@ -25,9 +25,9 @@ from ropewalk.cli_toolkit.client import NotDone
 from ropewalk.cli_toolkit.terminal import open_console, reporting, say
 from ropewalk.core.partitioning import log_name
 from ropewalk.errors import Damaged, Rejected, RopewalkError, reason_of
-from ropewalk.runtime.audit import Audited, audited_missing, missing_after_splits, older_partitions
-from ropewalk.runtime.audit import audit as audit_partition
 from ropewalk.runtime.partition.recovery import missing_partitions
+from ropewalk.runtime.replicas.audit import Audited, audited_missing, missing_after_splits, older_partitions
+from ropewalk.runtime.replicas.audit import audit as audit_partition
 from ropewalk.storage.engine import Storage
 from ropewalk.storage.sqlite import SqliteEngine, partitions_in
 from ropewalk.storage.start_stamps import lost_services, missed_starts, older_among

@@ -26,7 +26,7 @@ from ropewalk.cli_toolkit.terminal import error_console
 from ropewalk.errors import Damaged, Rejected, reason_of, sentence
 from ropewalk.host.folders import sync_path
 from ropewalk.net.urls import without_password
-from ropewalk.runtime.operations import BYTES
+from ropewalk.runtime.service.operations import BYTES
 from ropewalk.storage.backup_format import MAGIC, PIECE_BYTES, Content, Head, Part, read_frames
 
 

@@ -26,7 +26,7 @@ from ropewalk.cli_toolkit.client import (
 )
 from ropewalk.cli_toolkit.terminal import error_console, say
 from ropewalk.net.urls import is_local_host
-from ropewalk.runtime.online_split import SplitPlan, SplitRequest, SplitStatus
+from ropewalk.runtime.service.online_split import SplitPlan, SplitRequest, SplitStatus
 
 _PATH: Final = "/cluster/split"
 _CLUSTER: Final = json_with(members=[json_with(url=str | None)])

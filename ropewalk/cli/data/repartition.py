@@ -16,10 +16,10 @@ from ropewalk.cli_toolkit.registry import INSTALLED, load_part
 from ropewalk.cli_toolkit.terminal import reporting
 from ropewalk.core.machine import Growing
 from ropewalk.errors import Rejected
-from ropewalk.runtime.handles import ServiceHandle
-from ropewalk.runtime.partition_count import ADOPTS_PARTITIONS
-from ropewalk.runtime.restore import settled
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.backups.restore import settled
+from ropewalk.runtime.replicas.partition_count import ADOPTS_PARTITIONS
+from ropewalk.runtime.service.handles import ServiceHandle
+from ropewalk.runtime.service.service import Service
 from ropewalk.storage.memory import MemorySegmentStore
 
 

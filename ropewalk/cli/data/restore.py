@@ -39,9 +39,9 @@ from ropewalk.net.urls import without_password
 from ropewalk.runtime.archive.layout import format_time
 from ropewalk.runtime.archive.recovery import plan_recovery
 from ropewalk.runtime.archive.replacement import Replacement, new_replacement, read_replacement, write_replacement
-from ropewalk.runtime.restore import read_backup, restore_divided
-from ropewalk.runtime.restore import restore as restore_whole
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.backups.restore import read_backup, restore_divided
+from ropewalk.runtime.backups.restore import restore as restore_whole
+from ropewalk.runtime.service.service import Service
 from ropewalk.storage.backup_format import Frame, Head, Records
 from ropewalk.storage.buckets import Bucket, FolderBucket, open_bucket
 from ropewalk.storage.engine import Engine

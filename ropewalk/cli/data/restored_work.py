@@ -42,7 +42,7 @@ from ropewalk.host.system import new_writer
 from ropewalk.runtime.partition.local import lead
 from ropewalk.runtime.partition.recovery import recover, shape_of
 from ropewalk.runtime.partition.writer import Identity
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.service.service import Service
 from ropewalk.storage.backup_format import Head
 from ropewalk.storage.engine import Engine, Storage
 

@@ -31,14 +31,14 @@ from ropewalk.core.partitioning import log_name
 from ropewalk.errors import RopewalkError, reason_of, sentence
 from ropewalk.host.folders import sync_path
 from ropewalk.http.builtin_routes.health import Health, health_of
-from ropewalk.runtime.handles import ServiceHandle
-from ropewalk.runtime.node import Node, open_node
-from ropewalk.runtime.online_split import SplitRequest
-from ropewalk.runtime.partition_count import is_app
-from ropewalk.runtime.repartition import Part, count_partitions, draining, release_locks, split_together
-from ropewalk.runtime.service import Service
-from ropewalk.runtime.shared_node import sockets_in
-from ropewalk.runtime.stored_companions import with_stored_companions
+from ropewalk.runtime.node.node import Node, open_node
+from ropewalk.runtime.node.shared_node import sockets_in
+from ropewalk.runtime.replicas.partition_count import is_app
+from ropewalk.runtime.replicas.repartition import Part, count_partitions, draining, release_locks, split_together
+from ropewalk.runtime.replicas.stored_companions import with_stored_companions
+from ropewalk.runtime.service.handles import ServiceHandle
+from ropewalk.runtime.service.online_split import SplitRequest
+from ropewalk.runtime.service.service import Service
 from ropewalk.storage.files import exchange
 from ropewalk.storage.identity import FolderRegister, update_record
 from ropewalk.storage.sqlite import SqliteEngine, open_folder, partitions_in

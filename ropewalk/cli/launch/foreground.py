@@ -43,12 +43,12 @@ from ropewalk.net.security.local_key import own_key
 from ropewalk.net.urls import is_local_host, without_password
 from ropewalk.observability.logs import TextFormatter
 from ropewalk.runtime.cluster import Placement
-from ropewalk.runtime.extensions import SERVERS, WORKER_SERVERS
-from ropewalk.runtime.handles import ServiceHandle
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.service import Service
-from ropewalk.runtime.topology import can_grow
-from ropewalk.runtime.worker import Stage, Worker
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.replicas.topology import can_grow
+from ropewalk.runtime.replicas.worker import Stage, Worker
+from ropewalk.runtime.service.extensions import SERVERS, WORKER_SERVERS
+from ropewalk.runtime.service.handles import ServiceHandle
+from ropewalk.runtime.service.service import Service
 from ropewalk.startup.garbage_collector import short_collections
 from ropewalk.startup.nodes import configured_engine, prepare_node
 from ropewalk.startup.options import OPTIONS, NodeOptions, resolve_options

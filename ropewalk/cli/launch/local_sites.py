@@ -29,7 +29,7 @@ from ropewalk.cli_toolkit.terminal import reporting, say
 from ropewalk.host.ports import claim_ports
 from ropewalk.net.security.access_folder import AccessFolder
 from ropewalk.replication.sites.service import SECRET, at_site
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.service.service import Service
 from ropewalk.storage.urls import is_shared
 
 F = TypeVar("F", bound=Callable[..., object])

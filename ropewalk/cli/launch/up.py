@@ -14,7 +14,7 @@ from ropewalk.cli_toolkit.groups import Group
 from ropewalk.cli_toolkit.registry import load_part, parts
 from ropewalk.core.limits import PARTITIONS_MAX
 from ropewalk.plugins import System
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.service.service import Service
 
 
 def partitions_option(text: str, *aliases: str) -> Callable[[Callable[..., None]], Callable[..., None]]:

@@ -38,13 +38,13 @@ from ropewalk.host.random_generators import random_generators, reseed
 from ropewalk.host.tasks import background_tasks, is_set_within
 from ropewalk.net.listener import reserve_port
 from ropewalk.net.unix_rpc import open_unix_mesh
-from ropewalk.runtime.extensions import SITE
-from ropewalk.runtime.node import is_on_every_node
-from ropewalk.runtime.partition_count import adopting
-from ropewalk.runtime.service import Service
-from ropewalk.runtime.shared_node import sockets_in
-from ropewalk.runtime.stored_companions import with_stored_companions
-from ropewalk.runtime.worker import Stage, Worker
+from ropewalk.runtime.node.node import is_on_every_node
+from ropewalk.runtime.node.shared_node import sockets_in
+from ropewalk.runtime.replicas.partition_count import adopting
+from ropewalk.runtime.replicas.stored_companions import with_stored_companions
+from ropewalk.runtime.replicas.worker import Stage, Worker
+from ropewalk.runtime.service.extensions import SITE
+from ropewalk.runtime.service.service import Service
 from ropewalk.storage.files import FolderLock, usable
 from ropewalk.storage.urls import folder_of, is_shared
 

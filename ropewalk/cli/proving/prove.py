@@ -42,8 +42,8 @@ from ropewalk.errors import Rejected, RopewalkError
 from ropewalk.host.code_references import is_local_code, reference_mistake
 from ropewalk.host.system import end_with_parent
 from ropewalk.replication.sites.service import at_site
-from ropewalk.runtime.extensions import AT_SITE
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.service.extensions import AT_SITE
+from ropewalk.runtime.service.service import Service
 from ropewalk.testing.cluster.hosts import shares_of
 from ropewalk.testing.cluster.timeline import KINDS
 from ropewalk.testing.simulation.command_generator import CommandGenerator, CommandOf

@@ -8,7 +8,7 @@ Checked by: tests/console/test_tables.py, test_load.py
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from ropewalk.runtime.extensions import ExtensionKey
+from ropewalk.runtime.service.extensions import ExtensionKey
 
 if TYPE_CHECKING:
     from starlette.responses import Response

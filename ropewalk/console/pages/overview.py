@@ -21,7 +21,7 @@ from ropewalk.console.messages import Action, Change, ListActions, ListChanges
 from ropewalk.console.pages.extension import extensions_of
 from ropewalk.console.pages.request import Asked, Desk, ask_link
 from ropewalk.console.pages.systems import panels_of
-from ropewalk.runtime.panels import Panel
+from ropewalk.runtime.service.panels import Panel
 
 _WINDOW_NS: Final = SLOT_S * SLOTS * 10**9
 _HAPPENED: Final = 12

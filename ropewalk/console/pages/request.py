@@ -26,7 +26,7 @@ from ropewalk.coordination.sagas.state import State
 from ropewalk.core.callers import Caller
 from ropewalk.http.companions import ask_as
 from ropewalk.http.problems import Problem, bad_request, not_found
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from ropewalk.storage.read_levels import ANY_STALENESS
 
 _CURSORS: Final = "console-cursors"

@@ -20,7 +20,7 @@ from ropewalk.coordination.workflows.messages import Happened, Summary, View, fu
 from ropewalk.coordination.workflows.state import State, What
 from ropewalk.coordination.workflows.timeline import TimedStep, steps_of
 from ropewalk.observability.tracebacks import users_frames_first
-from ropewalk.runtime.partition_count import is_app
+from ropewalk.runtime.replicas.partition_count import is_app
 
 _WIDTH: Final = 1_000
 _BAR_MIN: Final = 8

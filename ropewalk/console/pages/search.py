@@ -16,7 +16,7 @@ from ropewalk.console.pages.search_results import Found, results_table, work_wit
 from ropewalk.console.pages.traces import TRACE_ID
 from ropewalk.core.callers import Caller
 from ropewalk.errors import RopewalkError
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from ropewalk.storage.read_levels import ANY_STALENESS
 
 

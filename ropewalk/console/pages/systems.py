@@ -17,8 +17,8 @@ from ropewalk.console.masking import without_cards
 from ropewalk.console.pages.request import Asked, Desk
 from ropewalk.core.callers import Caller
 from ropewalk.http.problems import not_found
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.panels import Panel, Rows, Show
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.service.panels import Panel, Rows, Show
 
 _ROWS_MAX: Final = 100
 

@@ -13,7 +13,7 @@ from ropewalk.core.attention import Finding
 from ropewalk.core.codec import encode_message
 from ropewalk.core.machine import NO_ID, Request
 from ropewalk.net.resilience.admission import Priority
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.local import LocalPartition
 
 

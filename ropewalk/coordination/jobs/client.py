@@ -36,11 +36,11 @@ from ropewalk.http.problems import check_worker_release
 from ropewalk.http.router import Router
 from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority
 from ropewalk.observability.traces import local_headers, told_headers, traces_all
-from ropewalk.runtime.handles import PartitionHandle, ServiceHandle
-from ropewalk.runtime.inspections import Inspection
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.operations import DEADLINE_PARAMETER
+from ropewalk.runtime.calls.inspections import Inspection
+from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.local import LocalPartition
+from ropewalk.runtime.service.handles import PartitionHandle, ServiceHandle
+from ropewalk.runtime.service.operations import DEADLINE_PARAMETER
 from ropewalk.storage.read_levels import ANY_STALENESS, STRONG, ReadLevel
 
 SUFFIX: Final = "-jobs"

@@ -1,4 +1,4 @@
-"""The jobs that a purge keeps: see `ropewalk.runtime.retained_data`.
+"""The jobs that a purge keeps: see `ropewalk.runtime.service.retained_data`.
 
 Checked by: tests/access/test_purge_report.py
 """
@@ -9,7 +9,7 @@ from ropewalk.coordination.jobs.machine import JobMachine
 from ropewalk.coordination.jobs.owners import WORKFLOW_QUEUES
 from ropewalk.coordination.jobs.state import FAILED, JOB_ROWS, JOBS, TIMERS
 from ropewalk.coordination.jobs.transitions import is_retention_timer, timer_ns
-from ropewalk.runtime.retained_data import RetainedData
+from ropewalk.runtime.service.retained_data import RetainedData
 
 
 async def retained_jobs(machine: JobMachine) -> list[RetainedData]:

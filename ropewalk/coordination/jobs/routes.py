@@ -32,11 +32,11 @@ from ropewalk.http.endpoints import CallOptions
 from ropewalk.http.operator_actions import record_action
 from ropewalk.http.problems import Problem, bad_request, not_found, refusal
 from ropewalk.http.router import NoFields, Router
-from ropewalk.runtime.inspections import Inspection
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.operations import DEADLINE_PARAMETER, KEY_PARAMETER
+from ropewalk.runtime.calls.inspections import Inspection
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.node.split_preflight import check_headroom
 from ropewalk.runtime.partition.local import LocalPartition
-from ropewalk.runtime.split_preflight import check_headroom
+from ropewalk.runtime.service.operations import DEADLINE_PARAMETER, KEY_PARAMETER
 
 CHANGED_MAX: Final = 200
 """Maximum number of jobs that one request retries or cancels. So many of the longest ids fit one command."""

@@ -26,8 +26,8 @@ from ropewalk.core.machine import NO_ID, Request
 from ropewalk.errors import NotAccepted, OutcomeUnknown
 from ropewalk.host.tasks import open_tasks
 from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority
-from ropewalk.runtime.handles import PartitionHandle, ServiceHandle
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.service.handles import PartitionHandle, ServiceHandle
 from ropewalk.storage.read_levels import ANY_STALENESS, STRONG, ReadLevel
 
 T = TypeVar("T")

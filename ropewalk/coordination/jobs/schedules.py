@@ -20,8 +20,8 @@ from cronsim import CronSim, CronSimError
 
 from ropewalk.coordination.jobs.messages import Enqueue, Fire, ScheduleSettings, ScheduleView
 from ropewalk.errors import Rejected, invalid
-from ropewalk.runtime.extensions import ExtensionKey
-from ropewalk.runtime.handles import ServiceHandle
+from ropewalk.runtime.service.extensions import ExtensionKey
+from ropewalk.runtime.service.handles import ServiceHandle
 
 MISSED_AFTER_S: Final = 60
 """How late a due time counts as missed. A failover or a restart takes less."""

@@ -34,14 +34,20 @@ from ropewalk.host.tasks import background_tasks, open_tasks
 from ropewalk.http.companions import at_each_site, with_companions
 from ropewalk.http.endpoints import operations_of
 from ropewalk.observability.metrics import JOB_QUEUES, QueueDepth
-from ropewalk.runtime.deploy_rules import IS_BACKGROUND
-from ropewalk.runtime.extensions import AFTER_ARCHIVE, FALLBACK_OPERATIONS, MAY_BEGIN_EMPTY, ExtensionKey, extend
-from ropewalk.runtime.features import refuse_apps
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.placed_partition import PlacedPartition
-from ropewalk.runtime.retained_data import INVENTORY
-from ropewalk.runtime.service import Companion, Service
-from ropewalk.runtime.topology import SPLITS_ONLINE
+from ropewalk.runtime.calls.placed_partition import PlacedPartition
+from ropewalk.runtime.cluster.deploy_rules import IS_BACKGROUND
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.replicas.features import refuse_apps
+from ropewalk.runtime.replicas.topology import SPLITS_ONLINE
+from ropewalk.runtime.service.extensions import (
+    AFTER_ARCHIVE,
+    FALLBACK_OPERATIONS,
+    MAY_BEGIN_EMPTY,
+    ExtensionKey,
+    extend,
+)
+from ropewalk.runtime.service.retained_data import INVENTORY
+from ropewalk.runtime.service.service import Companion, Service
 from ropewalk.storage.event_history import UNTIL_READ
 from ropewalk.storage.read_levels import ANY_STALENESS
 from ropewalk.storage.segment_store import open_store

@@ -30,9 +30,9 @@ from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.http.endpoints import CallOptions
 from ropewalk.net.disconnects import CALLER
 from ropewalk.net.resilience.admission import Priority
-from ropewalk.runtime.handles import Answers, ServiceHandle
+from ropewalk.runtime.calls.placed_partition import replica_of
 from ropewalk.runtime.partition.local import LocalPartition
-from ropewalk.runtime.placed_partition import replica_of
+from ropewalk.runtime.service.handles import Answers, ServiceHandle
 
 _REPLIES: Final[msgspec.msgpack.Decoder[Polled | Moved]] = msgspec.msgpack.Decoder(Polled | Moved)
 

@@ -45,8 +45,8 @@ from ropewalk.http.endpoints import CallOptions
 from ropewalk.http.problems import Problem, bad_request
 from ropewalk.http.router import Router
 from ropewalk.http.submission import checked_reply
-from ropewalk.runtime import handles
-from ropewalk.runtime.handles import EventWatch, PartitionHandle, ServiceHandle
+from ropewalk.runtime.service import handles
+from ropewalk.runtime.service.handles import EventWatch, PartitionHandle, ServiceHandle
 
 A = TypeVar("A")
 

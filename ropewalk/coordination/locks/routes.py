@@ -43,7 +43,7 @@ from ropewalk.coordination.locks.messages import (
     SetLimit,
 )
 from ropewalk.http.endpoints import operations_of
-from ropewalk.runtime.operations import DEADLINE_PARAMETER, IN_HANDLER, WRITE_PARAMETERS
+from ropewalk.runtime.service.operations import DEADLINE_PARAMETER, IN_HANDLER, WRITE_PARAMETERS
 
 ROUTER: Final = LockRouter(
     meanings=MEANINGS,

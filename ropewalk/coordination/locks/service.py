@@ -9,7 +9,7 @@ from ropewalk.coordination.locks.machine import NAME, machine, space
 from ropewalk.coordination.locks.routes import OPERATIONS
 from ropewalk.core.machine import Machine
 from ropewalk.core.partitioning import PartitionId
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.service.service import Service
 from ropewalk.storage.event_history import UNTIL_READ
 from ropewalk.storage.segment_store import SegmentStore
 

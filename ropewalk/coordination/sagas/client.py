@@ -51,8 +51,8 @@ from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected, invalid
 from ropewalk.http.companions import ANYBODY, list_all, list_by_id
 from ropewalk.http.endpoints import CallOptions
 from ropewalk.http.problems import Problem
-from ropewalk.runtime.arguments import check_deadline
-from ropewalk.runtime.handles import ServiceHandle
+from ropewalk.runtime.service.arguments import check_deadline
+from ropewalk.runtime.service.handles import ServiceHandle
 
 SUFFIX: Final = "-sagas"
 

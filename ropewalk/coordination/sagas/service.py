@@ -44,15 +44,15 @@ from ropewalk.core.codec import encode_value
 from ropewalk.core.machine import NO_ID, Request
 from ropewalk.errors import Rejected, invalid
 from ropewalk.http.companions import at_each_site, neighbours_of, with_companions
-from ropewalk.runtime.arguments import as_text, check_whole
-from ropewalk.runtime.definitions import SECONDS_MAX, check_functions, check_types
-from ropewalk.runtime.extensions import MAY_BEGIN_EMPTY, ExtensionKey, extend
-from ropewalk.runtime.features import refuse_apps
-from ropewalk.runtime.handles import PartitionHandle, ServiceHandle
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.calls import ReadOnlyPartition
-from ropewalk.runtime.retained_data import INVENTORY, expiring_values
-from ropewalk.runtime.service import Companion, Service
+from ropewalk.runtime.replicas.features import refuse_apps
+from ropewalk.runtime.service.arguments import as_text, check_whole
+from ropewalk.runtime.service.definitions import SECONDS_MAX, check_functions, check_types
+from ropewalk.runtime.service.extensions import MAY_BEGIN_EMPTY, ExtensionKey, extend
+from ropewalk.runtime.service.handles import PartitionHandle, ServiceHandle
+from ropewalk.runtime.service.retained_data import INVENTORY, expiring_values
+from ropewalk.runtime.service.service import Companion, Service
 from ropewalk.storage.event_history import UNTIL_READ
 
 SAGAS: Final = ExtensionKey[Sequence[Saga]]("sagas", default=())

@@ -28,8 +28,8 @@ from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.http.companions import companion_of
 from ropewalk.http.endpoints import CallOptions
 from ropewalk.http.submission import checked_reply
-from ropewalk.runtime.handles import PartitionHandle, ServiceHandle, Types
-from ropewalk.runtime.scatter_gather import ask_each
+from ropewalk.runtime.service.handles import PartitionHandle, ServiceHandle, Types
+from ropewalk.runtime.service.scatter_gather import ask_each
 
 _PARTITION_S: Final = 1.0
 """How long one partition may delay the items of others."""

@@ -25,9 +25,9 @@ from ropewalk.core.codec import encode_value
 from ropewalk.core.limits import DEADLINE_DEFAULT_S
 from ropewalk.errors import NotAccepted, OutcomeUnknown, RopewalkError
 from ropewalk.http.companions import ANYBODY
-from ropewalk.runtime.handles import PartitionHandle, ServiceHandle
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.placed_partition import replica_of
+from ropewalk.runtime.calls.placed_partition import replica_of
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.service.handles import PartitionHandle, ServiceHandle
 from ropewalk.storage.read_levels import ANY_STALENESS
 
 IsGone = Callable[[], Awaitable[bool]]

@@ -30,9 +30,9 @@ from ropewalk.core.machine import NO_ID, Request
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected, RopewalkError
 from ropewalk.host.tasks import open_tasks
 from ropewalk.observability.traces import told_headers, traces_all
-from ropewalk.runtime.extensions import ExtensionKey
-from ropewalk.runtime.handles import FeedPage, PartitionHandle, Queries, ServiceHandle
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.service.extensions import ExtensionKey
+from ropewalk.runtime.service.handles import FeedPage, PartitionHandle, Queries, ServiceHandle
 from ropewalk.storage.read_levels import ANY_STALENESS
 
 T = TypeVar("T")

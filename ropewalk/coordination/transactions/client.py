@@ -31,8 +31,8 @@ from ropewalk.core.transaction_parts import SUFFIX
 from ropewalk.errors import NotAccepted, OutcomeUnknown, invalid
 from ropewalk.http.companions import ANYBODY, call_companion, check_caller, companion_of, list_by_id, not_refused
 from ropewalk.http.endpoints import CallOptions
-from ropewalk.runtime.arguments import as_text, check_deadline
-from ropewalk.runtime.handles import EventWatch, ServiceHandle
+from ropewalk.runtime.service.arguments import as_text, check_deadline
+from ropewalk.runtime.service.handles import EventWatch, ServiceHandle
 
 
 async def transact(node: ServiceHandle, command: msgspec.Struct, *, caller: CallOptions = ANYBODY) -> Progress:

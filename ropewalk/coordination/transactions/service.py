@@ -42,14 +42,14 @@ from ropewalk.http.companions import neighbours_of, with_companions
 from ropewalk.http.endpoints import CallOptions, operations_of
 from ropewalk.http.router import Router, check_limit
 from ropewalk.http.typed_routes import members
-from ropewalk.runtime.arguments import check_whole
-from ropewalk.runtime.definitions import SECONDS_MAX, check_functions
-from ropewalk.runtime.extensions import PLAN, READ_DECIDED, extend
-from ropewalk.runtime.features import refuse_apps
-from ropewalk.runtime.handles import ServiceHandle
-from ropewalk.runtime.operations import WRITE_PARAMETERS, Operation
-from ropewalk.runtime.retained_data import INVENTORY, expiring_values
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.replicas.features import refuse_apps
+from ropewalk.runtime.service.arguments import check_whole
+from ropewalk.runtime.service.definitions import SECONDS_MAX, check_functions
+from ropewalk.runtime.service.extensions import PLAN, READ_DECIDED, extend
+from ropewalk.runtime.service.handles import ServiceHandle
+from ropewalk.runtime.service.operations import WRITE_PARAMETERS, Operation
+from ropewalk.runtime.service.retained_data import INVENTORY, expiring_values
+from ropewalk.runtime.service.service import Service
 from ropewalk.storage.event_history import UNTIL_READ
 
 T = TypeVar("T", bound=Identified)

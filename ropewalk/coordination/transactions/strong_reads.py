@@ -20,9 +20,9 @@ from ropewalk.coordination.two_phase_commit import Decision
 from ropewalk.core.chain import Position
 from ropewalk.core.keyed import GUARDED, Guarded
 from ropewalk.errors import NotAccepted
-from ropewalk.runtime.extensions import READ_DECIDED
-from ropewalk.runtime.handles import PartitionHandle, ReadAnswer, ServiceHandle
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.service.extensions import READ_DECIDED
+from ropewalk.runtime.service.handles import PartitionHandle, ReadAnswer, ServiceHandle
+from ropewalk.runtime.service.service import Service
 from ropewalk.storage.read_levels import STRONG, AtLeast, ReadLevel
 
 

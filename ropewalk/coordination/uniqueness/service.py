@@ -25,9 +25,9 @@ from ropewalk.host.system import random_bytes
 from ropewalk.http.companions import companion_of, with_companions
 from ropewalk.http.endpoints import CallOptions
 from ropewalk.http.problems import Problem
-from ropewalk.runtime.features import refuse_apps
-from ropewalk.runtime.handles import ServiceHandle
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.replicas.features import refuse_apps
+from ropewalk.runtime.service.handles import ServiceHandle
+from ropewalk.runtime.service.service import Service
 
 SUFFIX: Final = "-unique"
 

@@ -98,7 +98,7 @@ from ropewalk.errors import Failed, NotAccepted, Rejected, described
 from ropewalk.host.tasks import Tasks, is_set_within, open_tasks
 from ropewalk.observability.sentry_scopes import attempt_scope
 from ropewalk.observability.traces import LOCAL_ONLY, child_span, continued
-from ropewalk.runtime.handles import ServiceHandle
+from ropewalk.runtime.service.handles import ServiceHandle
 
 LOG = logging.getLogger("ropewalk")
 

@@ -47,9 +47,9 @@ from ropewalk.errors import invalid
 from ropewalk.http.companions import ANYBODY, ask_as, call_companion, list_all, list_by_id, not_refused
 from ropewalk.http.endpoints import CallOptions
 from ropewalk.http.problems import Problem
-from ropewalk.runtime.arguments import as_request_id, check_deadline
-from ropewalk.runtime.extensions import ExtensionKey
-from ropewalk.runtime.handles import ServiceHandle
+from ropewalk.runtime.service.arguments import as_request_id, check_deadline
+from ropewalk.runtime.service.extensions import ExtensionKey
+from ropewalk.runtime.service.handles import ServiceHandle
 
 SUFFIX: Final = "-workflows"
 

@@ -21,7 +21,7 @@ from ropewalk.coordination.workflows.messages import Operate, queue_name, run_of
 from ropewalk.coordination.workflows.state import State
 from ropewalk.host.retry_loops import retry
 from ropewalk.host.tasks import open_tasks
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 
 _PAGE_PAUSE_S: Final = 0.02
 """Leaves most of the time to calls while a long list of runs is read."""

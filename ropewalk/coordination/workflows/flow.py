@@ -30,7 +30,7 @@ from ropewalk.coordination.workflows.limits import WAIT_MAX_S
 from ropewalk.coordination.workflows.state import RunTerms
 from ropewalk.core.codec import checksum
 from ropewalk.errors import Rejected
-from ropewalk.runtime.handles import ServiceHandle
+from ropewalk.runtime.service.handles import ServiceHandle
 
 R = TypeVar("R")
 R_co = TypeVar("R_co", covariant=True)

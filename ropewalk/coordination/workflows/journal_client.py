@@ -38,9 +38,9 @@ from ropewalk.http.endpoints import CallOptions, Endpoint
 from ropewalk.http.problems import bad_request
 from ropewalk.http.router import Router
 from ropewalk.net.resilience.admission import Priority
-from ropewalk.runtime.handles import PartitionHandle, ServiceHandle
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.operations import DEADLINE_PARAMETER
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.service.handles import PartitionHandle, ServiceHandle
+from ropewalk.runtime.service.operations import DEADLINE_PARAMETER
 
 _NUMBERS: Final = msgspec.msgpack.Decoder(int | Refused)
 _NOT_FROM_WORKERS: Final = frozenset({

@@ -19,7 +19,7 @@ from ropewalk.coordination.workflows.messages import GetSummary, Start, Summary
 from ropewalk.coordination.workflows.state import State
 from ropewalk.core.codec import checksum
 from ropewalk.http.companions import ask_as, companion_of
-from ropewalk.runtime.handles import ServiceHandle
+from ropewalk.runtime.service.handles import ServiceHandle
 
 STARTS: Final = "workflow-starts"
 """The queue of the jobs that start scheduled runs."""

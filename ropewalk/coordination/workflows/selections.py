@@ -19,7 +19,7 @@ from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.host.tasks import open_tasks
 from ropewalk.http.companions import call_companion, companion_of
 from ropewalk.http.endpoints import CallOptions
-from ropewalk.runtime.handles import ServiceHandle
+from ropewalk.runtime.service.handles import ServiceHandle
 
 _PAGE_RUNS: Final = 200
 

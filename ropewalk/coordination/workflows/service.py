@@ -72,12 +72,12 @@ from ropewalk.host.retry_loops import retry
 from ropewalk.host.tasks import open_tasks
 from ropewalk.http.companions import at_each_site, with_companions
 from ropewalk.http.endpoints import operations_of
-from ropewalk.runtime.extensions import ExtensionKey, extend
-from ropewalk.runtime.features import refuse_apps
-from ropewalk.runtime.handles import PartitionHandle, ServiceHandle
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.retained_data import INVENTORY, RetainedData, expiring_values
-from ropewalk.runtime.service import Companion, Service
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.replicas.features import refuse_apps
+from ropewalk.runtime.service.extensions import ExtensionKey, extend
+from ropewalk.runtime.service.handles import PartitionHandle, ServiceHandle
+from ropewalk.runtime.service.retained_data import INVENTORY, RetainedData, expiring_values
+from ropewalk.runtime.service.service import Companion, Service
 from ropewalk.storage.event_history import UNTIL_READ
 from ropewalk.storage.read_levels import ANY_STALENESS
 

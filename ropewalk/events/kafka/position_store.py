@@ -18,8 +18,8 @@ from ropewalk.errors import Rejected
 from ropewalk.events.kafka.positions import Position
 from ropewalk.events.kafka.topic import LABEL_PREFIX, KafkaTopic
 from ropewalk.events.positions import Positions, read_positions, store_marks
-from ropewalk.runtime.handles import PartitionHandle
-from ropewalk.runtime.ordered_delivery import deliver_in_order
+from ropewalk.runtime.calls.ordered_delivery import deliver_in_order
+from ropewalk.runtime.service.handles import PartitionHandle
 
 
 class PositionStore:

@@ -35,15 +35,15 @@ from ropewalk.http.clients.client import WAIT_S
 from ropewalk.http.companions import at_each_site
 from ropewalk.observability.metrics import SubscriberMetrics
 from ropewalk.observability.traces import told_headers
-from ropewalk.runtime.event_feeds import for_each_partition, is_interleaved, read_ends
-from ropewalk.runtime.event_readers import COMMIT_EVERY_S, commit_cursor, cursor_of
-from ropewalk.runtime.extensions import ADDED_LEADER_TASKS, INTERNAL_EVENTS, ExtensionKey, extend
-from ropewalk.runtime.features import attachable
-from ropewalk.runtime.handles import FeedPage, PartitionHandle, ServiceHandle
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.calls.event_readers import COMMIT_EVERY_S, commit_cursor, cursor_of
+from ropewalk.runtime.replicas.features import attachable
+from ropewalk.runtime.service.event_feeds import for_each_partition, is_interleaved, read_ends
+from ropewalk.runtime.service.extensions import ADDED_LEADER_TASKS, INTERNAL_EVENTS, ExtensionKey, extend
+from ropewalk.runtime.service.handles import FeedPage, PartitionHandle, ServiceHandle
+from ropewalk.runtime.service.service import Service
 
 if TYPE_CHECKING:
-    from ropewalk.runtime.node import Node
+    from ropewalk.runtime.node.node import Node
 
 LOG = logging.getLogger("ropewalk")
 

@@ -37,8 +37,8 @@ from ropewalk.host.retry_loops import RetryLoop
 from ropewalk.host.tasks import open_tasks
 from ropewalk.observability.metrics import SubscriberMetrics
 from ropewalk.observability.traces import context_in
-from ropewalk.runtime.handles import ServiceHandle
-from ropewalk.runtime.ordered_delivery import deliver_in_order
+from ropewalk.runtime.calls.ordered_delivery import deliver_in_order
+from ropewalk.runtime.service.handles import ServiceHandle
 from ropewalk.storage.read_levels import STRONG
 
 LOG = logging.getLogger("ropewalk")

@@ -71,8 +71,11 @@ from ropewalk.host.tasks import is_set_within, open_tasks
 from ropewalk.net.http_client.sender import Answer, Sender, seconds_of
 from ropewalk.observability.metrics import WebhookMetrics
 from ropewalk.observability.traces import answered, below, calling, told_headers
-from ropewalk.runtime.derived_feeds import POLL_MIN_S, DerivedFeed
-from ropewalk.runtime.event_feeds import (
+from ropewalk.runtime.calls.event_readers import COMMIT_EVERY_S
+from ropewalk.runtime.clocks.guarded_clock import guarded
+from ropewalk.runtime.clocks.monotonic_clock import SteadyClock
+from ropewalk.runtime.service.derived_feeds import POLL_MIN_S, DerivedFeed
+from ropewalk.runtime.service.event_feeds import (
     EVENT_SEALING,
     for_each_partition,
     is_interleaved,
@@ -80,11 +83,8 @@ from ropewalk.runtime.event_feeds import (
     read_ends,
     wait_for_predecessors,
 )
-from ropewalk.runtime.event_readers import COMMIT_EVERY_S
-from ropewalk.runtime.guarded_clock import guarded
-from ropewalk.runtime.handles import ServiceHandle
-from ropewalk.runtime.monotonic_clock import SteadyClock
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.service.handles import ServiceHandle
+from ropewalk.runtime.service.service import Service
 
 LOG = logging.getLogger("ropewalk")
 

@@ -11,7 +11,7 @@ from collections.abc import Mapping, Set
 from ropewalk.core.event_feed import NumberedEvent
 from ropewalk.events.cloudevents import Origin
 from ropewalk.events.webhooks.messages import State
-from ropewalk.runtime.handles import ServiceHandle
+from ropewalk.runtime.service.handles import ServiceHandle
 
 
 class EventFilter:

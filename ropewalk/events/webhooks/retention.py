@@ -8,14 +8,14 @@ from collections.abc import Sequence
 from ropewalk.core.event_readers import ReaderMode
 from ropewalk.events.webhooks.messages import State
 from ropewalk.host.tasks import open_tasks
-from ropewalk.runtime.event_readers import (
+from ropewalk.runtime.calls.event_readers import (
     WEBHOOK,
     commit_cursor,
     commit_unless_forgotten,
     forget_reader,
     list_readers,
 )
-from ropewalk.runtime.handles import ServiceHandle
+from ropewalk.runtime.service.handles import ServiceHandle
 
 
 async def commit_endpoints(source: ServiceHandle, states: Sequence[State]) -> None:

@@ -54,9 +54,9 @@ from ropewalk.http.endpoints import CallOptions, operations_of
 from ropewalk.http.problems import Problem, not_found, refusal
 from ropewalk.http.router import NoFields, Router
 from ropewalk.net.urls import without_password
-from ropewalk.runtime.event_feeds import read_feeds
-from ropewalk.runtime.handles import ServiceHandle
-from ropewalk.runtime.operations import DEADLINE_PARAMETER, WRITE_PARAMETERS, Operation
+from ropewalk.runtime.service.event_feeds import read_feeds
+from ropewalk.runtime.service.handles import ServiceHandle
+from ropewalk.runtime.service.operations import DEADLINE_PARAMETER, WRITE_PARAMETERS, Operation
 
 Number = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
 Numbers = Number | dict[Number, Number]

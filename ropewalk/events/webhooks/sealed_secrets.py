@@ -14,7 +14,7 @@ from ropewalk.errors import Rejected
 from ropewalk.events.webhooks.messages import AddEndpoint, Endpoint, Refused, RotateSecret, SealedSupply, Supply
 from ropewalk.events.webhooks.signatures import secret_key
 from ropewalk.http.problems import refusal
-from ropewalk.runtime.handles import ServiceHandle
+from ropewalk.runtime.service.handles import ServiceHandle
 
 _PURPOSE: Final = "webhook secret"
 

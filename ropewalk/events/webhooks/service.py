@@ -29,11 +29,11 @@ from ropewalk.net.http_client.client import HttpSender
 from ropewalk.net.http_client.egress_policy import PUBLIC_ONLY
 from ropewalk.net.http_client.sender import Sender
 from ropewalk.net.urls import is_local_host
-from ropewalk.runtime.extensions import INTERNAL_EVENTS, extend
-from ropewalk.runtime.features import attachable
-from ropewalk.runtime.handles import ServiceHandle
-from ropewalk.runtime.retained_data import INVENTORY, RetainedData
-from ropewalk.runtime.service import Companion, Service
+from ropewalk.runtime.replicas.features import attachable
+from ropewalk.runtime.service.extensions import INTERNAL_EVENTS, extend
+from ropewalk.runtime.service.handles import ServiceHandle
+from ropewalk.runtime.service.retained_data import INVENTORY, RetainedData
+from ropewalk.runtime.service.service import Companion, Service
 from ropewalk.storage.event_history import UNTIL_READ
 
 _ALL_NETWORKS: Final = ("0.0.0.0/0", "::/0")

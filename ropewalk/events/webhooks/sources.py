@@ -7,11 +7,11 @@ from collections.abc import Collection, Mapping, Set
 from typing import Final, cast
 
 from ropewalk.events.webhooks.messages import State
-from ropewalk.runtime.derived_feeds import DERIVED_FEED, DerivedFeed
-from ropewalk.runtime.event_feeds import read_feeds
-from ropewalk.runtime.extensions import ExtensionKey
-from ropewalk.runtime.handles import FeedPage, ServiceHandle
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.service.derived_feeds import DERIVED_FEED, DerivedFeed
+from ropewalk.runtime.service.event_feeds import read_feeds
+from ropewalk.runtime.service.extensions import ExtensionKey
+from ropewalk.runtime.service.handles import FeedPage, ServiceHandle
+from ropewalk.runtime.service.service import Service
 
 COMPANION_KINDS: Final = ExtensionKey[Mapping[str, Set[str]]]("ropewalk.webhooks.companion_kinds", default={})
 """The kinds of events that webhooks can get from a service's companions, by the companion's name."""

@@ -23,9 +23,9 @@ from starlette.types import Receive, Scope, Send
 
 from ropewalk.http.problems import bad_request
 from ropewalk.http.requests import body_of, is_closing
-from ropewalk.runtime.backup import Backup, open_snapshots, open_step_or_backup
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.operations import BYTES, Operation
+from ropewalk.runtime.backups.backup import Backup, open_snapshots, open_step_or_backup
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.service.operations import BYTES, Operation
 from ropewalk.storage.backup_format import SnapshotsRequest, StepRequest
 
 

@@ -25,9 +25,9 @@ from ropewalk.http.endpoints import CallOptions, operations_of
 from ropewalk.http.router import NoFields, Router
 from ropewalk.runtime.cluster import Member, Silent, Verified
 from ropewalk.runtime.cluster.fast_failover import readiness
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.rewind import Ahead, rewind
-from ropewalk.runtime.risks import Risks, collect_risks
+from ropewalk.runtime.cluster.rewind import Ahead, rewind
+from ropewalk.runtime.cluster.risks import Risks, collect_risks
+from ropewalk.runtime.node.node import Node
 
 
 class ClusterView(msgspec.Struct, frozen=True):

@@ -31,11 +31,11 @@ from ropewalk.http.builtin_routes.event_routes import (
 from ropewalk.http.endpoints import CallOptions
 from ropewalk.http.problems import Problem
 from ropewalk.http.router import Router
-from ropewalk.runtime.derived_feeds import DERIVED_FEED, DerivedFeed
-from ropewalk.runtime.extensions import extend
-from ropewalk.runtime.handles import ServiceHandle
-from ropewalk.runtime.operations import IN_HANDLER
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.service.derived_feeds import DERIVED_FEED, DerivedFeed
+from ropewalk.runtime.service.extensions import extend
+from ropewalk.runtime.service.handles import ServiceHandle
+from ropewalk.runtime.service.operations import IN_HANDLER
+from ropewalk.runtime.service.service import Service
 
 _BOOKMARK: Final = "bookmark"
 

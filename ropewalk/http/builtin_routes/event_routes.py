@@ -33,13 +33,13 @@ from ropewalk.http.endpoints import CallOptions, operations_of
 from ropewalk.http.problems import Problem, bad_request, not_found
 from ropewalk.http.router import Router
 from ropewalk.observability.traces import told_headers
-from ropewalk.runtime.derived_feeds import DERIVED_FEED
-from ropewalk.runtime.event_feeds import is_interleaved, predecessors_of, read_ends, read_feeds
-from ropewalk.runtime.event_readers import commit_cursor, name_of_deployment
-from ropewalk.runtime.extensions import ExtensionKey, extend
-from ropewalk.runtime.handles import FeedPage, PartitionHandle, ServiceHandle
-from ropewalk.runtime.operations import Operation
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.calls.event_readers import commit_cursor, name_of_deployment
+from ropewalk.runtime.service.derived_feeds import DERIVED_FEED
+from ropewalk.runtime.service.event_feeds import is_interleaved, predecessors_of, read_ends, read_feeds
+from ropewalk.runtime.service.extensions import ExtensionKey, extend
+from ropewalk.runtime.service.handles import FeedPage, PartitionHandle, ServiceHandle
+from ropewalk.runtime.service.operations import Operation
+from ropewalk.runtime.service.service import Service
 
 GONE: Final = "events_gone"
 """The problem name for an event that is no longer retained."""

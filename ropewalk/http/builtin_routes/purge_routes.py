@@ -16,7 +16,7 @@ from ropewalk.http.endpoints import CallOptions, operations_of
 from ropewalk.http.problems import bad_request
 from ropewalk.http.router import Router
 from ropewalk.runtime.cluster.purge import PurgedLog
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 
 
 class PurgeRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -14,9 +14,9 @@ import msgspec
 from ropewalk.http.endpoints import CallOptions, operations_of
 from ropewalk.http.problems import bad_request, not_found
 from ropewalk.http.router import NoFields, Router
-from ropewalk.runtime.event_feeds import read_feeds
-from ropewalk.runtime.event_readers import ReaderView, forget_reader, list_readers
-from ropewalk.runtime.handles import ServiceHandle
+from ropewalk.runtime.calls.event_readers import ReaderView, forget_reader, list_readers
+from ropewalk.runtime.service.event_feeds import read_feeds
+from ropewalk.runtime.service.handles import ServiceHandle
 
 
 class ReaderList(msgspec.Struct, frozen=True):

@@ -19,8 +19,8 @@ from ropewalk.errors import Rejected
 from ropewalk.http.endpoints import CallOptions, operations_of
 from ropewalk.http.problems import bad_request
 from ropewalk.http.router import Router
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.online_split import SPLITTER, SplitPlan, SplitRequest, SplitStatus, Splitter
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.service.online_split import SPLITTER, SplitPlan, SplitRequest, SplitStatus, Splitter
 
 LOG = logging.getLogger("ropewalk")
 

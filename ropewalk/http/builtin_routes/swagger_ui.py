@@ -16,8 +16,8 @@ from starlette.responses import FileResponse, RedirectResponse, Response
 from ropewalk.http.openapi import Document
 from ropewalk.http.public_urls import proxied_url_of, service_url
 from ropewalk.http.requests import json_response
-from ropewalk.runtime.handles import ServiceHandle
-from ropewalk.runtime.operations import JSON, Operation
+from ropewalk.runtime.service.handles import ServiceHandle
+from ropewalk.runtime.service.operations import JSON, Operation
 
 _FILES: Final = ("swagger-ui.css", "swagger-ui-bundle.js", "favicon-32x32.png")
 _HTML: Final = "text/html"

@@ -18,8 +18,8 @@ from ropewalk.core.attention import Finding, distinct_entries
 from ropewalk.http.builtin_routes.health import Health, WholeHealth, health_of, whole_health_of, with_attention
 from ropewalk.observability.attention import entry_of
 from ropewalk.observability.metrics import REGISTRY
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.worker import Worker
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.replicas.worker import Worker
 
 _METRICS: Final = "metrics"
 

@@ -57,8 +57,8 @@ from ropewalk.net.resilience.outcomes import ForeignAnswer, Unavailable, Unreach
 from ropewalk.net.resilience.retries import Idempotency
 from ropewalk.net.urls import without_password
 from ropewalk.observability.traces import answered, calling, start_call
-from ropewalk.runtime.operations import DEADLINE, IDEMPOTENCY_KEY, JSON, TOKEN
-from ropewalk.runtime.resilience_metrics import RESILIENCE
+from ropewalk.runtime.partition.resilience_metrics import RESILIENCE
+from ropewalk.runtime.service.operations import DEADLINE, IDEMPOTENCY_KEY, JSON, TOKEN
 from ropewalk.storage.read_levels import STRONG, AtLeast, ReadLevel, Stale
 
 R = TypeVar("R")

@@ -41,9 +41,9 @@ from ropewalk.http.protocol.direct_requests import (
     terms_of,
 )
 from ropewalk.http.requests import request_id_for
-from ropewalk.runtime.dispatch import Dispatch, Outcomes
-from ropewalk.runtime.handles import PartitionHandle
-from ropewalk.runtime.operations import IDEMPOTENCY_KEY
+from ropewalk.runtime.calls.dispatch import Dispatch, Outcomes
+from ropewalk.runtime.service.handles import PartitionHandle
+from ropewalk.runtime.service.operations import IDEMPOTENCY_KEY
 
 __all__ = [
     "UNUSUAL_HEADERS",

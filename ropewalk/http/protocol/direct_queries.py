@@ -35,8 +35,8 @@ from ropewalk.http.protocol.direct_requests import (
     response_template,
     terms_of,
 )
-from ropewalk.runtime.handles import PartitionHandle
-from ropewalk.runtime.read_dispatch import ReadDispatch, ReadOutcomes
+from ropewalk.runtime.calls.read_dispatch import ReadDispatch, ReadOutcomes
+from ropewalk.runtime.service.handles import PartitionHandle
 from ropewalk.storage.read_levels import STRONG, ReadLevel
 
 _TERM_HEADERS: Final = (*TERM_HEADERS, TOKEN_HEADER, b"accept")

@@ -30,12 +30,12 @@ from ropewalk.net.disconnects import ClientConnection
 from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority
 from ropewalk.observability.span_recorder import Sampler, note_request
 from ropewalk.observability.trace_buffer import SLOW_NS
-from ropewalk.runtime.arguments import as_logged_caller
-from ropewalk.runtime.dispatch import Dispatch, Rerouting
-from ropewalk.runtime.guard import Guard
-from ropewalk.runtime.handles import PartitionHandle, ServiceHandle
-from ropewalk.runtime.operations import DEADLINE, JSON, PRIORITY, STAMP, TOKEN
-from ropewalk.runtime.read_dispatch import ReadDispatch, ReadRerouting
+from ropewalk.runtime.calls.dispatch import Dispatch, Rerouting
+from ropewalk.runtime.calls.read_dispatch import ReadDispatch, ReadRerouting
+from ropewalk.runtime.service.arguments import as_logged_caller
+from ropewalk.runtime.service.guard import Guard
+from ropewalk.runtime.service.handles import PartitionHandle, ServiceHandle
+from ropewalk.runtime.service.operations import DEADLINE, JSON, PRIORITY, STAMP, TOKEN
 from ropewalk.storage.read_levels import ReadLevel
 
 UNUSUAL_HEADERS: Final = BROWSER_HEADERS | {b"transfer-encoding", b"expect", b"traceparent", b"if-match"}

@@ -21,8 +21,8 @@ from ropewalk.http.problems import problem_response
 from ropewalk.http.protocol.connections import FastPath
 from ropewalk.http.protocol.direct_requests import QueryHandler
 from ropewalk.http.responses import send_response
-from ropewalk.runtime.guard import Guard
-from ropewalk.runtime.operations import IN_HANDLER, Operation
+from ropewalk.runtime.service.guard import Guard
+from ropewalk.runtime.service.operations import IN_HANDLER, Operation
 
 
 class _Abort(msgspec.Struct):

@@ -29,7 +29,7 @@ from ropewalk.net.security.access_folder import AccessFolder
 from ropewalk.replication.blobs.limits import ANSWER_S, KEEP_S
 from ropewalk.replication.blobs.replicated_store import ReplicatedBlobStore
 from ropewalk.replication.caches.group import Group, Role
-from ropewalk.runtime.operations import BYTES, JSON, Operation, Parameter
+from ropewalk.runtime.service.operations import BYTES, JSON, Operation, Parameter
 from ropewalk.storage.blobs.port import BLOB_BYTES_MAX, BlobRef, DiskFull
 
 _COMPLETE: Final = "blobs"

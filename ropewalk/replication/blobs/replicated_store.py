@@ -33,7 +33,7 @@ from ropewalk.host.tasks import Tasks, background_tasks, open_tasks
 from ropewalk.net.rendezvous import Node, in_order
 from ropewalk.replication.blobs import limits
 from ropewalk.replication.blobs.fetcher import Fetcher, Outside, Peers
-from ropewalk.runtime.blob_scrubber import check_slowly
+from ropewalk.runtime.partition.blob_scrubber import check_slowly
 from ropewalk.storage.blobs.port import (
     BLOB_BYTES_MAX,
     PIECE_BYTES,

@@ -23,8 +23,8 @@ from ropewalk.http.endpoints import CallOptions, Endpoint
 from ropewalk.http.requests import parse_uint
 from ropewalk.http.router import Router
 from ropewalk.replication.caches.limits import SUBJECTS_READ_MAX
-from ropewalk.runtime.event_feeds import discover_partitions
-from ropewalk.runtime.handles import PartitionHandle, ServiceHandle
+from ropewalk.runtime.service.event_feeds import discover_partitions
+from ropewalk.runtime.service.handles import PartitionHandle, ServiceHandle
 from ropewalk.storage.change_log import START, Mark
 from ropewalk.storage.read_levels import STRONG
 

@@ -42,7 +42,7 @@ from ropewalk.observability.metrics import edge_requests
 from ropewalk.replication.caches.cached_reads import CachedReads, CacheStatus, Copy, Loaded
 from ropewalk.replication.caches.group import Group, Role, edges_endpoint
 from ropewalk.replication.caches.invalidation import InvalidationListener
-from ropewalk.runtime.operations import DEADLINE, JSON, TOKEN, Operation
+from ropewalk.runtime.service.operations import DEADLINE, JSON, TOKEN, Operation
 from ropewalk.storage.caches.port import Cache
 
 _ABOUT_DATA: Final = (HTTPStatus.OK, HTTPStatus.NOT_FOUND)

@@ -47,9 +47,9 @@ from ropewalk.net.security.access_folder import GROUP_KEY_FILE, AccessFolder
 from ropewalk.net.urls import without_password
 from ropewalk.replication.caches.limits import DRAIN_S, PERIOD_S
 from ropewalk.runtime.cluster import Cluster
-from ropewalk.runtime.handles import ServiceHandle
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.worker import Worker
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.replicas.worker import Worker
+from ropewalk.runtime.service.handles import ServiceHandle
 
 LOG = logging.getLogger("ropewalk")
 

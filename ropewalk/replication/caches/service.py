@@ -18,9 +18,9 @@ from ropewalk.http.application import all_operations_of
 from ropewalk.http.endpoints import operations_of
 from ropewalk.replication.caches.changes import Cached, changes_offer
 from ropewalk.replication.caches.group import Group, edges_endpoint
-from ropewalk.runtime.extensions import SERVERS, WORKER_SERVERS, extend
-from ropewalk.runtime.features import refuse_apps
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.replicas.features import refuse_apps
+from ropewalk.runtime.service.extensions import SERVERS, WORKER_SERVERS, extend
+from ropewalk.runtime.service.service import Service
 
 
 def with_edges(service: Service, cached: Cached) -> Service:

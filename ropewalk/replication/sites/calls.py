@@ -17,7 +17,7 @@ from ropewalk.errors import NotAccepted, OutcomeUnknown, RopewalkError
 from ropewalk.host.tasks import is_set_within
 from ropewalk.replication.sites.limits import CALLS_MAX, LISTEN_S, PICK_UP_S, REDELIVER_S
 from ropewalk.replication.sites.protocol import Call, CallResult
-from ropewalk.runtime.handles import ServiceHandle
+from ropewalk.runtime.service.handles import ServiceHandle
 
 
 class _PendingCall:

@@ -27,7 +27,7 @@ from ropewalk.cli_toolkit.terminal import reporting, say
 from ropewalk.net.security.certificates import create_certificates, revoke_certificates
 from ropewalk.net.security.keys import create_keys
 from ropewalk.replication.sites.names import KNOWN_SITES, PRIVATE_KEY, check_site_name
-from ropewalk.runtime.operations import BYTES
+from ropewalk.runtime.service.operations import BYTES
 
 _REACH_S: Final = 10.0
 """How long `cut` and `join` wait for a site to reach a peer. Sites retry at least once a second."""

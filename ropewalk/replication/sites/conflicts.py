@@ -21,8 +21,8 @@ from ropewalk.core.vector_clock import VectorClock
 from ropewalk.http.submission import submit_requests
 from ropewalk.replication.sites.changes import ASK_VERSIONS, site_of
 from ropewalk.replication.sites.versions import Version, seen_of
-from ropewalk.runtime.arguments import RequestId, as_request_id
-from ropewalk.runtime.handles import Reply, ServiceHandle, Types
+from ropewalk.runtime.service.arguments import RequestId, as_request_id
+from ropewalk.runtime.service.handles import Reply, ServiceHandle, Types
 from ropewalk.storage.read_levels import STRONG, ReadLevel
 
 

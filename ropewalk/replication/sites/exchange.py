@@ -42,7 +42,7 @@ from ropewalk.replication.sites.protocol import Asked, AskedState, Page, StatePa
 from ropewalk.replication.sites.signatures import Gathered, proven_seals, with_own_seal
 from ropewalk.replication.sites.state_transfer import StateTransfers
 from ropewalk.replication.sites.value_schema import ValueSchema
-from ropewalk.runtime.handles import PartitionHandle, ServiceHandle
+from ropewalk.runtime.service.handles import PartitionHandle, ServiceHandle
 from ropewalk.storage.read_levels import ANY_STALENESS
 
 Given = Callable[[ServiceHandle, str, Sequence[bytes]], Awaitable[None]]

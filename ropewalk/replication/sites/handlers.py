@@ -13,7 +13,7 @@ from ropewalk.net.security.certificates import Signer
 from ropewalk.replication.sites.exchange import Exchange
 from ropewalk.replication.sites.protocol import Asked, AskedState, Calls, Page, StatePart, packed, signed_by, unpacked
 from ropewalk.replication.sites.revocation import hear_revoked
-from ropewalk.runtime.handles import ServiceHandle
+from ropewalk.runtime.service.handles import ServiceHandle
 
 ASK: Final = "/changes/ask"
 SEND: Final = "/changes/send"

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 from ropewalk.core.codec import decode_value
 from ropewalk.replication.sites.changes import ASK_KNOWN, Arrival, Known
 from ropewalk.replication.sites.merge import arrive
-from ropewalk.runtime.handles import PartitionHandle
+from ropewalk.runtime.service.handles import PartitionHandle
 from ropewalk.storage.read_levels import ANY_STALENESS
 
 _HEARD: Final = "heard:"

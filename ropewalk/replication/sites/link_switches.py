@@ -12,8 +12,8 @@ import msgspec
 from ropewalk.core.keyed import Applied, Entry
 from ropewalk.replication.sites.exchange import Exchange
 from ropewalk.replication.sites.revocation import read_revoked
-from ropewalk.runtime.handles import ServiceHandle
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.service.handles import ServiceHandle
+from ropewalk.runtime.service.service import Service
 
 _SUFFIX: Final = "-links"
 _LOOK_S: Final = 0.5

@@ -37,7 +37,7 @@ from ropewalk.replication.sites.protocol import (
     unpacked,
 )
 from ropewalk.replication.sites.revocation import hear_revoked
-from ropewalk.runtime.handles import ServiceHandle
+from ropewalk.runtime.service.handles import ServiceHandle
 
 LOG = logging.getLogger("ropewalk")
 

@@ -22,7 +22,7 @@ from ropewalk.core.site_messages import ENVELOPE
 from ropewalk.errors import NotAccepted
 from ropewalk.replication.sites import changes
 from ropewalk.replication.sites.limits import STATE_PART_BYTES
-from ropewalk.runtime.handles import PartitionHandle
+from ropewalk.runtime.service.handles import PartitionHandle
 
 _ATTEMPTS_MAX: Final = 20
 """Maximum attempts to apply an arrival while local writes keep invalidating its merged values."""

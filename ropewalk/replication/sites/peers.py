@@ -18,8 +18,8 @@ from ropewalk.replication.sites.limits import LATE_S
 from ropewalk.replication.sites.protocol import Call
 from ropewalk.replication.sites.relay import other_sites, send_call, send_over_link
 from ropewalk.replication.sites.routes import ExchangeState, exchange_state, exchange_view
-from ropewalk.runtime.extensions import ExtensionKey
-from ropewalk.runtime.handles import ServiceHandle
+from ropewalk.runtime.service.extensions import ExtensionKey
+from ropewalk.runtime.service.handles import ServiceHandle
 
 _ID_BYTES: Final = 16
 

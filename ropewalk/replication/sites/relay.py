@@ -12,7 +12,7 @@ from ropewalk.net.resilience.outcomes import Unreachable
 from ropewalk.replication.sites.exchange import Exchange
 from ropewalk.replication.sites.limits import ANSWER_S
 from ropewalk.replication.sites.protocol import Call
-from ropewalk.runtime.handles import ServiceHandle
+from ropewalk.runtime.service.handles import ServiceHandle
 
 
 class _RelayReply(msgspec.Struct, frozen=True):

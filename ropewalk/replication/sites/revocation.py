@@ -16,7 +16,7 @@ from ropewalk.errors import Rejected
 from ropewalk.replication.sites.changes import ASK_REVOKED, Revoked
 from ropewalk.replication.sites.exchange import Exchange
 from ropewalk.replication.sites.merge import submit
-from ropewalk.runtime.handles import ServiceHandle
+from ropewalk.runtime.service.handles import ServiceHandle
 from ropewalk.storage.read_levels import ANY_STALENESS
 
 

@@ -38,8 +38,8 @@ from ropewalk.replication.sites.handlers import ASK, ASK_STATE, CALL, SEND, SEND
 from ropewalk.replication.sites.limits import REVOKED_BYTES_MAX
 from ropewalk.replication.sites.link_switches import Switch, links_beside
 from ropewalk.replication.sites.revocation import revoke
-from ropewalk.runtime.handles import Reply, ServiceHandle
-from ropewalk.runtime.operations import BYTES, Operation
+from ropewalk.runtime.service.handles import Reply, ServiceHandle
+from ropewalk.runtime.service.operations import BYTES, Operation
 
 _GROUP: Final = "sites"
 _BETWEEN: Final = {

@@ -54,11 +54,11 @@ from ropewalk.replication.sites.revocation import read_revoked
 from ropewalk.replication.sites.routes import about_exchange, site_operations
 from ropewalk.replication.sites.value_schema import ValueSchema
 from ropewalk.replication.sites.versions import Merge
-from ropewalk.runtime.extensions import ACCESS_REFUSAL, AT_SITE, INTERNAL_EVENTS, SITE, extend
-from ropewalk.runtime.features import refuse_apps
-from ropewalk.runtime.handles import ServiceHandle
-from ropewalk.runtime.operations import BYTES
-from ropewalk.runtime.service import Companion, Service
+from ropewalk.runtime.replicas.features import refuse_apps
+from ropewalk.runtime.service.extensions import ACCESS_REFUSAL, AT_SITE, INTERNAL_EVENTS, SITE, extend
+from ropewalk.runtime.service.handles import ServiceHandle
+from ropewalk.runtime.service.operations import BYTES
+from ropewalk.runtime.service.service import Companion, Service
 from ropewalk.storage.event_history import EventsKept
 from ropewalk.storage.segment_store import SegmentStore
 

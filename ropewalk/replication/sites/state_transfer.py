@@ -17,7 +17,7 @@ from ropewalk.replication.sites.changes import ASK_STATE, Adoption, Piece
 from ropewalk.replication.sites.limits import STATE_HELD_S, STATE_PART_BYTES, STATES_HELD_MAX
 from ropewalk.replication.sites.merge import arrive, forget_pieces, submit
 from ropewalk.replication.sites.protocol import AskedState, StatePart
-from ropewalk.runtime.handles import ServiceHandle
+from ropewalk.runtime.service.handles import ServiceHandle
 
 
 class _Held(msgspec.Struct):

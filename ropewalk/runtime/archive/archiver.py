@@ -46,10 +46,10 @@ from ropewalk.runtime.archive.replacement import (
 )
 from ropewalk.runtime.archive.store import ArchiveStore
 from ropewalk.runtime.archive.timeline_writer import TimelineWriter
-from ropewalk.runtime.backup import CannotResume, complete_cut, open_backup, open_step
-from ropewalk.runtime.extensions import AFTER_ARCHIVE
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.placed_partition import PlacedPartition
+from ropewalk.runtime.backups.backup import CannotResume, complete_cut, open_backup, open_step
+from ropewalk.runtime.calls.placed_partition import PlacedPartition
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.service.extensions import AFTER_ARCHIVE
 from ropewalk.storage.backup_format import Records
 from ropewalk.storage.buckets import Bucket, BucketUnusable, open_bucket
 from ropewalk.storage.engine import Engine

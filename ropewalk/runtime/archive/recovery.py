@@ -223,7 +223,7 @@ class Recovery:
                 yield msgspec.msgpack.decode(self._spool.read(size))[max(0, after - start) : through - start]
 
     async def frames(self) -> AsyncGenerator[Frame, None]:
-        """Yield the frames for `ropewalk.runtime.restore`."""
+        """Yield the frames for `ropewalk.runtime.backups.restore`."""
         yield self.head
         async for frame in self._contents([*self._blobs.items()]):
             yield frame

@@ -27,9 +27,16 @@ from ropewalk.runtime.archive.layout import (
     moment_of,
 )
 from ropewalk.runtime.archive.store import ArchiveStore, Timeline, compute
-from ropewalk.runtime.backup import Backup, CannotResume, ReferencedBlob, has_blob_store, open_step, pinned_blobs
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.placed_partition import PlacedPartition
+from ropewalk.runtime.backups.backup import (
+    Backup,
+    CannotResume,
+    ReferencedBlob,
+    has_blob_store,
+    open_step,
+    pinned_blobs,
+)
+from ropewalk.runtime.calls.placed_partition import PlacedPartition
+from ropewalk.runtime.node.node import Node
 from ropewalk.storage.backup_format import PIECE_BYTES, Content, Frame, Piece, Records, positions_of
 from ropewalk.storage.snapshots import blobs_of
 

@@ -21,11 +21,11 @@ from typing import Final
 
 from ropewalk.core.partitioning import log_name
 from ropewalk.errors import NotAccepted, Rejected
+from ropewalk.runtime.cluster.deploy_rules import RemoteCheck
 from ropewalk.runtime.cluster.rollout import Rollout
-from ropewalk.runtime.deploy_rules import RemoteCheck
-from ropewalk.runtime.replica_set import ReplicaSet
-from ropewalk.runtime.service import Service
-from ropewalk.runtime.topology import TopologyView
+from ropewalk.runtime.replicas.replica_set import ReplicaSet
+from ropewalk.runtime.replicas.topology import TopologyView
+from ropewalk.runtime.service.service import Service
 
 LOG = logging.getLogger("ropewalk")
 

@@ -25,11 +25,11 @@ from msgspec.structs import replace
 from ropewalk.core.machine import Request
 from ropewalk.errors import NotAccepted, RopewalkError
 from ropewalk.host.tasks import is_set_within, open_tasks
+from ropewalk.runtime.calls.placed_partition import PlacedPartition
 from ropewalk.runtime.cluster.balancer import MOVED_AT_ONCE
+from ropewalk.runtime.cluster.deploy_rules import IS_BACKGROUND, Forwarding
 from ropewalk.runtime.cluster.releases import AppRelease, Releases
 from ropewalk.runtime.cluster.rpc import ClusterRpc, NodeRequest
-from ropewalk.runtime.deploy_rules import IS_BACKGROUND, Forwarding
-from ropewalk.runtime.placed_partition import PlacedPartition
 
 LOG = logging.getLogger("ropewalk")
 

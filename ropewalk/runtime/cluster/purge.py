@@ -32,16 +32,16 @@ from ropewalk.errors import NotAccepted, OutcomeUnknown, RopewalkError, describe
 from ropewalk.host.tasks import open_tasks
 from ropewalk.net.resilience.outcomes import Unreachable
 from ropewalk.net.rpc import Blocked
+from ropewalk.runtime.calls.placed_partition import PlacedPartition
 from ropewalk.runtime.cluster.membership import BUSY_S, Membership
 from ropewalk.runtime.cluster.pins import Pins, RemotePin
 from ropewalk.runtime.cluster.replica_calls import ReplicaCalls
 from ropewalk.runtime.cluster.replica_requests import FixPurgeTime
 from ropewalk.runtime.cluster.rpc import MOVE_S, ClusterRpc
-from ropewalk.runtime.handles import EventReader, PartitionHandle
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.partition.purge import POLL_S, list_retained, replace_files, rewrite_stores
-from ropewalk.runtime.placed_partition import PlacedPartition
-from ropewalk.runtime.retained_data import Inventory, RetainedData
+from ropewalk.runtime.service.handles import EventReader, PartitionHandle
+from ropewalk.runtime.service.retained_data import Inventory, RetainedData
 
 LOG = logging.getLogger("ropewalk")
 

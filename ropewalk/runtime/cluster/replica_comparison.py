@@ -18,10 +18,10 @@ from ropewalk.errors import NotAccepted, RopewalkError
 from ropewalk.host.tasks import background_tasks
 from ropewalk.runtime.cluster.membership import BUSY_S, Membership
 from ropewalk.runtime.cluster.rpc import ClusterRpc, NodeReply, NodeRequest
-from ropewalk.runtime.handles import PartitionHandle
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.partition.log_scrubber import LogScrubber
 from ropewalk.runtime.partition.replica import Replica
+from ropewalk.runtime.service.handles import PartitionHandle
 
 _READ_S: Final = 5.0
 """How long to wait for a log check before telling the caller to retry. Less than its deadline."""

@@ -24,13 +24,13 @@ from ropewalk.core.placement import REPLICAS, Roster, RosterEntry, ServiceSize, 
 from ropewalk.core.replica_moves import ADDED_AT_ONCE, MovePlanner, Moves, ReplicaReport
 from ropewalk.errors import NotAccepted, Rejected, RopewalkError, invalid
 from ropewalk.host.tasks import is_set_within
+from ropewalk.runtime.calls.placed_partition import PlacedPartition
 from ropewalk.runtime.cluster.balancer import BALANCE_S, Balancer
 from ropewalk.runtime.cluster.membership import BUSY_S, Member, Membership, merge_workers
 from ropewalk.runtime.cluster.rpc import ClusterRpc
-from ropewalk.runtime.placed_partition import PlacedPartition
-from ropewalk.runtime.replica_set import ReplicaSet
-from ropewalk.runtime.service import Service
-from ropewalk.runtime.topology import can_grow, has_received_keys
+from ropewalk.runtime.replicas.replica_set import ReplicaSet
+from ropewalk.runtime.replicas.topology import can_grow, has_received_keys
+from ropewalk.runtime.service.service import Service
 from ropewalk.storage.engine import InspectableEngine
 from ropewalk.storage.roster import PlacingEngine
 

@@ -29,17 +29,17 @@ from ropewalk.core.partitioning import log_name
 from ropewalk.errors import NotAccepted, RopewalkError, sentence
 from ropewalk.host.tasks import is_set_within
 from ropewalk.host.time_slices import run_in_slices
+from ropewalk.runtime.calls.placed_partition import PlacedPartition
 from ropewalk.runtime.cluster.balancer import Balancer
+from ropewalk.runtime.cluster.deploy_rules import DeployRules
 from ropewalk.runtime.cluster.membership import BUSY_S, Member, Membership
 from ropewalk.runtime.cluster.promotion import JobWorker, Promotion
 from ropewalk.runtime.cluster.releases import AppProcess, AppRelease, Releases
 from ropewalk.runtime.cluster.replica_mover import ReplicaMover
 from ropewalk.runtime.cluster.rpc import MOVE_S, ClusterRpc
 from ropewalk.runtime.cluster.traffic import TrafficGate
-from ropewalk.runtime.deploy_rules import DeployRules
 from ropewalk.runtime.partition.local import LocalPartition
-from ropewalk.runtime.placed_partition import PlacedPartition
-from ropewalk.runtime.replica_set import ReplicaSet
+from ropewalk.runtime.replicas.replica_set import ReplicaSet
 
 LOG = logging.getLogger("ropewalk")
 

@@ -22,8 +22,8 @@ from ropewalk.core.consistent_cut import Reached, missing_logs, newest_closed_cu
 from ropewalk.errors import NotAccepted, RopewalkError
 from ropewalk.host.system import now_ns, random_bytes
 from ropewalk.net.rpc import RpcTransport
+from ropewalk.runtime.cluster.consistent_cut import Partitions
 from ropewalk.runtime.cluster.replica_calls import call, respond
-from ropewalk.runtime.consistent_cut import Partitions
 from ropewalk.runtime.partition.replica import Replica
 
 _ROUND_S: Final = 2.0

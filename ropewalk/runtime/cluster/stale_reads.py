@@ -21,11 +21,11 @@ from ropewalk.core.limits import DEADLINE_DEFAULT_S
 from ropewalk.errors import NotAccepted, OutcomeUnknown, RopewalkError
 from ropewalk.host.tasks import open_tasks
 from ropewalk.net.resilience.outcomes import Unreachable
+from ropewalk.runtime.calls.remote_partition import RemotePartition
+from ropewalk.runtime.calls.remote_snapshots import read_remote_snapshot
 from ropewalk.runtime.cluster.replica_calls import ReplicaCalls
 from ropewalk.runtime.cluster.replica_requests import Freshness, ListKeys, QueryResults, RunQueries
-from ropewalk.runtime.handles import ReadAnswer, ReadOutcome, separate_reads
-from ropewalk.runtime.remote_partition import RemotePartition
-from ropewalk.runtime.remote_snapshots import read_remote_snapshot
+from ropewalk.runtime.service.handles import ReadAnswer, ReadOutcome, separate_reads
 from ropewalk.storage.read_levels import ANY_STALENESS, AtLeast, Stale
 
 T = TypeVar("T")

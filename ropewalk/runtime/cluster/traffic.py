@@ -20,10 +20,10 @@ from msgspec.structs import replace
 
 from ropewalk.core.machine import Request
 from ropewalk.net.resilience.admission import Priority
+from ropewalk.runtime.calls.placed_partition import PlacedPartition
+from ropewalk.runtime.cluster.deploy_rules import IS_BACKGROUND, ForwardedCall, Forwarding
 from ropewalk.runtime.cluster.promotion import Promotion
-from ropewalk.runtime.deploy_rules import IS_BACKGROUND, ForwardedCall, Forwarding
-from ropewalk.runtime.handles import Answers, ReadAnswer
-from ropewalk.runtime.placed_partition import PlacedPartition
+from ropewalk.runtime.service.handles import Answers, ReadAnswer
 from ropewalk.storage.read_levels import STRONG, ReadLevel
 
 

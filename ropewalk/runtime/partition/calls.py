@@ -33,10 +33,10 @@ from ropewalk.net.disconnects import CALLER, ClientConnection
 from ropewalk.net.resilience.admission import Admission, Priority, State
 from ropewalk.net.resilience.limits import ADMISSION_TARGET_S
 from ropewalk.observability.traces import CONTEXTS_ONLY, contexts_of, is_tracing
-from ropewalk.runtime.arguments import as_logged_caller
-from ropewalk.runtime.handles import Answers
 from ropewalk.runtime.partition.checkpoints import LogHold
 from ropewalk.runtime.partition.group_commit import PEAK_MAX
+from ropewalk.runtime.service.arguments import as_logged_caller
+from ropewalk.runtime.service.handles import Answers
 
 _LEAST_IS_FORGOTTEN: Final = 1.01
 """The factor by which the shortest known apply time grows per record, in case the machine slows."""

@@ -36,7 +36,7 @@ from ropewalk.core.limits import (
 from ropewalk.core.machine import Saved
 from ropewalk.core.partition import Partition
 from ropewalk.errors import Damaged, Failed, NotAccepted, RopewalkError
-from ropewalk.runtime.blob_scrubber import check_slowly
+from ropewalk.runtime.partition.blob_scrubber import check_slowly
 from ropewalk.storage.engine import Storage
 from ropewalk.storage.log import SharedLog
 from ropewalk.storage.segment_store import CheckedSegmentStore

@@ -45,9 +45,8 @@ from ropewalk.net.transport import Transport
 from ropewalk.observability.containment import CONTAINED
 from ropewalk.observability.metrics import PartitionMetrics
 from ropewalk.observability.traces import Step, record_steps, record_timers
-from ropewalk.runtime.guarded_clock import GuardedClock
-from ropewalk.runtime.handles import Answers
-from ropewalk.runtime.monotonic_clock import SteadyClock
+from ropewalk.runtime.clocks.guarded_clock import GuardedClock
+from ropewalk.runtime.clocks.monotonic_clock import SteadyClock
 from ropewalk.runtime.partition.calls import Bounds, Call, CallQueue, settle_all, traces_of
 from ropewalk.runtime.partition.evaluator import Evaluator, Sequencing
 from ropewalk.runtime.partition.group_commit import GroupCommit
@@ -58,9 +57,10 @@ from ropewalk.runtime.partition.pauses import Pause
 from ropewalk.runtime.partition.pipeline import InFlight, Pipeline
 from ropewalk.runtime.partition.read_barrier import ReadBarrier
 from ropewalk.runtime.partition.replica import Replica
+from ropewalk.runtime.partition.resilience_metrics import RESILIENCE
 from ropewalk.runtime.partition.writer import Writer, Written
-from ropewalk.runtime.resilience_metrics import RESILIENCE
-from ropewalk.runtime.retention import remembered_s, retention_warnings
+from ropewalk.runtime.service.handles import Answers
+from ropewalk.runtime.service.retention import remembered_s, retention_warnings
 from ropewalk.storage.log import Overtaken, RotatingLog, SharedLog
 
 LOG = logging.getLogger("ropewalk")
@@ -228,7 +228,7 @@ class Leader:
             self._replica.opinion.watch(self._identity.place, self._partition.machine)
 
     async def submit(self, requests: Sequence[Request], *, deadline_s: float, priority: Priority) -> Answers:
-        """Write requests into one record: see `ropewalk.runtime.handles.PartitionHandle.submit`."""
+        """Write requests into one record: see `ropewalk.runtime.service.handles.PartitionHandle.submit`."""
         return await self.enqueue(requests, deadline_s=deadline_s, priority=priority)
 
     def enqueue(
@@ -340,7 +340,7 @@ class Leader:
         return position
 
     async def rewind(self) -> Position:
-        """Set the partition's time back to the clock: see `ropewalk.runtime.rewind`."""
+        """Set the partition's time back to the clock: see `ropewalk.runtime.cluster.rewind`."""
         self._check_serves()
         if self._rewinding is None:
             self._rewinding = self._loop.create_future()

@@ -31,8 +31,7 @@ from ropewalk.host.wake_event import WakeEvent
 from ropewalk.net.rpc import Blocked
 from ropewalk.net.transport import Transport
 from ropewalk.observability.metrics import PartitionMetrics
-from ropewalk.runtime.handles import PartitionHandle
-from ropewalk.runtime.monotonic_clock import SteadyClock
+from ropewalk.runtime.clocks.monotonic_clock import SteadyClock
 from ropewalk.runtime.partition import election
 from ropewalk.runtime.partition import leader as leaders
 from ropewalk.runtime.partition.calls import Bounds
@@ -51,6 +50,7 @@ from ropewalk.runtime.partition.leader_watch import (
 from ropewalk.runtime.partition.recovery import has_other_copies, replace_snapshots
 from ropewalk.runtime.partition.replica import Replica
 from ropewalk.runtime.partition.writer import Identity
+from ropewalk.runtime.service.handles import PartitionHandle
 from ropewalk.storage.engine import Storage
 from ropewalk.storage.event_history import EventsKept
 from ropewalk.storage.log import LogFull, Overtaken, SharedLog, Trimmed

@@ -17,7 +17,7 @@ from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.partition.recovery import has_records_after
 from ropewalk.runtime.partition.replica import Replica
-from ropewalk.runtime.retained_data import Inventory, RetainedData
+from ropewalk.runtime.service.retained_data import Inventory, RetainedData
 from ropewalk.storage import event_history
 from ropewalk.storage.checkpoint_archive import CheckpointArchive
 from ropewalk.storage.log import ErasableLog

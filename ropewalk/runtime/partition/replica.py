@@ -31,12 +31,12 @@ from ropewalk.errors import Damaged, NotAccepted, NotDeterministic, Rejected, Ro
 from ropewalk.host.tasks import fail_future
 from ropewalk.host.time_slices import run_in_slices
 from ropewalk.observability.containment import CONTAINED
-from ropewalk.runtime.handles import ReadAnswer
 from ropewalk.runtime.partition.checkpoints import Checkpoints
 from ropewalk.runtime.partition.event_waiters import EventWaiters
 from ropewalk.runtime.partition.read_waiters import ReadWaiters
 from ropewalk.runtime.partition.recovery import catch_up, recover, shape_of
 from ropewalk.runtime.partition.writer import Identity
+from ropewalk.runtime.service.handles import ReadAnswer
 from ropewalk.storage.engine import Storage
 from ropewalk.storage.event_history import EventsKept, feed_with
 from ropewalk.storage.log import SharedLog
@@ -55,7 +55,7 @@ _NO_SITES: Final[Mapping[str, Position]] = {}
 
 
 class ReferenceResults(Protocol):
-    """The results of a second process for the same records: see `ropewalk.runtime.determinism_check`."""
+    """The results of a second process for the same records: see `ropewalk.runtime.determinism.determinism_check`."""
 
     @property
     def difference(self) -> object | None:

@@ -12,8 +12,8 @@ from typing import Final
 
 from ropewalk.core.proposal import Proposal, Waiter
 from ropewalk.errors import NotAccepted, OutcomeUnknown, RopewalkError
-from ropewalk.runtime.handles import Answers
 from ropewalk.runtime.partition.calls import Call, CallQueue
+from ropewalk.runtime.service.handles import Answers
 
 _STALLED_S: Final = 1.0
 """How long a call may wait when there is little room. Calls for a partition that is down must not take all of it."""

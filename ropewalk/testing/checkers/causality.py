@@ -14,7 +14,7 @@ import msgspec
 from ropewalk.core.keyed import Applied, Entry
 from ropewalk.errors import invariant
 from ropewalk.replication.sites.service import with_sites
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.service.service import Service
 
 KEYS: Final = ("a", "b", "c", "d")
 

@@ -48,7 +48,7 @@ from ropewalk.app.state_machine.execution.subject_holds import is_held
 from ropewalk.core.lsm.ordered_store import OrderedStore
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import NotAccepted, Rejected
-from ropewalk.runtime.purity import repr_of
+from ropewalk.runtime.determinism.purity import repr_of
 from ropewalk.testing.checkers.history import Broken
 from ropewalk.testing.virtual_time import seeded
 

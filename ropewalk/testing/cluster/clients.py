@@ -23,8 +23,8 @@ from ropewalk.core.machine import Request
 from ropewalk.errors import NotAccepted, OutcomeUnknown
 from ropewalk.http.clients.httpx_clients import async_http_client
 from ropewalk.net.rpc import RpcTransport
-from ropewalk.runtime.handles import Answers, ReadAnswer
-from ropewalk.runtime.remote_partition import RemotePartition
+from ropewalk.runtime.calls.remote_partition import RemotePartition
+from ropewalk.runtime.service.handles import Answers, ReadAnswer
 from ropewalk.storage.read_levels import ReadLevel
 from ropewalk.testing.cluster.timeline import Harm
 

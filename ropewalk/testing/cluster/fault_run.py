@@ -36,8 +36,8 @@ from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import Bug, Damaged, Failed, NotAccepted, OutcomeUnknown, Rejected, RopewalkError
 from ropewalk.host.tasks import background_tasks, open_tasks
 from ropewalk.net.rpc import RpcTransport
-from ropewalk.runtime.operations import BYTES, DEADLINE, TOKEN
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.service.operations import BYTES, DEADLINE, TOKEN
+from ropewalk.runtime.service.service import Service
 from ropewalk.storage.engine import Engine, Storage
 from ropewalk.storage.log import Log
 from ropewalk.storage.memory import MemorySegmentStore

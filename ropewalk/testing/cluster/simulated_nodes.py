@@ -32,10 +32,10 @@ from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.host.tasks import background_tasks
 from ropewalk.net.resilience.outcomes import Unreachable
 from ropewalk.net.rpc import Handler, RpcTransport
-from ropewalk.runtime.node import Node, open_node
+from ropewalk.runtime.node.node import Node, open_node
 from ropewalk.runtime.partition.calls import Bounds
 from ropewalk.runtime.partition.local import LocalPartition
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.service.service import Service
 from ropewalk.storage.engine import Storage
 from ropewalk.storage.log import LogRecord, SharedLog
 from ropewalk.storage.shared_memory import SharedMemory

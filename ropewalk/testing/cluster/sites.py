@@ -16,7 +16,7 @@ import httpx
 
 from ropewalk.errors import Bug, NotAccepted, invariant
 from ropewalk.host.tasks import background_tasks
-from ropewalk.runtime.operations import DEADLINE, TOKEN
+from ropewalk.runtime.service.operations import DEADLINE, TOKEN
 from ropewalk.testing.checkers.causality import KEYS, Causality, State, Write, numbers_in
 from ropewalk.testing.verdict import Passed, Violation
 

@@ -21,9 +21,9 @@ from ropewalk.core.codec import encode_value
 from ropewalk.core.machine import Machine, Request
 from ropewalk.errors import Rejected
 from ropewalk.http.typed_routes import members
-from ropewalk.runtime.handles import Types
-from ropewalk.runtime.purity import repr_of
-from ropewalk.runtime.service import Companion, Service
+from ropewalk.runtime.determinism.purity import repr_of
+from ropewalk.runtime.service.handles import Types
+from ropewalk.runtime.service.service import Companion, Service
 from ropewalk.storage.memory import MemorySegmentStore
 from ropewalk.testing.simulation.instrumentation import told
 from ropewalk.testing.simulation.subscribers import Hears

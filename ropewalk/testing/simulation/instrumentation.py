@@ -2,7 +2,7 @@
 
 A machine under watch applies each command twice, with the same state, and looks at the state and the command before
 and after. So a function that raises, draws a random number, counts in a global variable or changes what it was given
-is told with the command at which it did, and not with what comes of it later. `ropewalk.runtime.purity` finds the
+is told with the command at which it did, and not with what comes of it later. `ropewalk.runtime.determinism.purity` finds the
 clocks, and names the lines.
 
 Checked by: tests/testing/simulation/test_user_service.py
@@ -24,7 +24,7 @@ from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import Bug, InvalidResult, Rejected
 from ropewalk.extensions import OWN_FILES
 from ropewalk.replication.sites.machine import SiteMachine
-from ropewalk.runtime.purity import ADVICE, PurityCheck, Violation, repr_of
+from ropewalk.runtime.determinism.purity import ADVICE, PurityCheck, Violation, repr_of
 
 _SHOWN_CHARS: Final = 300
 _REPLY_CHARS: Final = 80

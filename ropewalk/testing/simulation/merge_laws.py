@@ -17,8 +17,8 @@ from ropewalk.core.partitioning import PartitionId
 from ropewalk.replication.sites.machine import SiteMachine
 from ropewalk.replication.sites.service import at_site
 from ropewalk.replication.sites.versions import newest
-from ropewalk.runtime.purity import repr_of
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.determinism.purity import repr_of
+from ropewalk.runtime.service.service import Service
 from ropewalk.storage.memory import MemorySegmentStore
 from ropewalk.testing.simulation.command_generator import CommandGenerator, CommandOf
 from ropewalk.testing.verdict import Violation

@@ -23,10 +23,10 @@ from ropewalk.host.tasks import background_tasks
 from ropewalk.http.builtin_routes.event_routes import Feeds
 from ropewalk.http.clients.client import ServiceClient
 from ropewalk.net.transport import Transport
-from ropewalk.runtime.handles import FeedPage
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.local import LocalPartition
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.service.handles import FeedPage
+from ropewalk.runtime.service.service import Service
 from ropewalk.testing.checkers.history import LogReplay
 from ropewalk.testing.simulation.partition import SimulatedPartition
 

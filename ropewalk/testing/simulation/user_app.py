@@ -28,7 +28,7 @@ from ropewalk.app.database.transactions.tables import Table
 from ropewalk.app.errors import AppUsageError, Refuse, line_that_raised
 from ropewalk.app.testing import AppTest
 from ropewalk.errors import Rejected
-from ropewalk.runtime.purity import repr_of
+from ropewalk.runtime.determinism.purity import repr_of
 from ropewalk.testing.simulation.call_generator import CallGenerator, foreign_handlers
 from ropewalk.testing.simulation.outside_world import OutsideWorld, Signal, is_used_in_source
 from ropewalk.testing.simulation.user_service import shortest

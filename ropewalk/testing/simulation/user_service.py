@@ -27,8 +27,8 @@ from ropewalk.core.codec import encode_value
 from ropewalk.core.machine import Machine, Request
 from ropewalk.core.partition import Partition
 from ropewalk.core.partitioning import PartitionId
-from ropewalk.runtime.determinism_check import CAUSES, DeterminismChecker
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.determinism.determinism_check import CAUSES, DeterminismChecker
+from ropewalk.runtime.service.service import Service
 from ropewalk.storage.memory import MemorySegmentStore
 from ropewalk.storage.segment_store import SegmentStore
 from ropewalk.testing.checkers.history import Broken, counting

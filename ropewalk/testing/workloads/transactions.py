@@ -22,7 +22,7 @@ from ropewalk.core.keyed import Applied, Entry
 from ropewalk.core.machine import Machine, Request
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import invariant
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.service.service import Service
 from ropewalk.storage.segment_store import SegmentStore
 from ropewalk.testing.workload import Asked, Cut
 

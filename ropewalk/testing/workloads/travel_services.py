@@ -14,7 +14,7 @@ from ropewalk.core.companions import Call
 from ropewalk.core.effects import Publish
 from ropewalk.core.keyed import Applied, Entry
 from ropewalk.errors import invariant
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.service.service import Service
 
 
 class House(msgspec.Struct, frozen=True):

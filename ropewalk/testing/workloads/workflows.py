@@ -33,8 +33,8 @@ from ropewalk.coordination.workflows.service import with_workflows
 from ropewalk.coordination.workflows.state import State, What
 from ropewalk.core.keyed import Applied
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected, invariant
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.service.service import Service
 from ropewalk.testing.cluster.simulated_nodes import SimulatedCluster, seeded_urandom
 from ropewalk.testing.simulation.harness import Activity
 from ropewalk.testing.verdict import Passed, Violation

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from ropewalk.runtime.operations import TOKEN
+from ropewalk.runtime.service.operations import TOKEN
 from ropewalk.testing.cluster.sites import SiteProcesses
 from ropewalk.testing.verdict import Violation
 from tests import patient_httpx as httpx

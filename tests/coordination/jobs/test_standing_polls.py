@@ -17,8 +17,8 @@ from ropewalk.host.tasks import background_tasks, open_tasks
 from ropewalk.http import serving
 from ropewalk.http.clients.client import connect
 from ropewalk.http.endpoints import CallOptions
-from ropewalk.runtime.extensions import extend
-from ropewalk.runtime.placed_partition import replica_of
+from ropewalk.runtime.calls.placed_partition import replica_of
+from ropewalk.runtime.service.extensions import extend
 from ropewalk.storage.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.app.test_queue_splits import split

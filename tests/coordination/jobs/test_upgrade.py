@@ -12,12 +12,12 @@ from ropewalk.http.application import all_operations_of
 from ropewalk.http.endpoints import CallOptions, operations_of
 from ropewalk.http.router import NoFields, Router
 from ropewalk.replication.sites import at_site, with_sites
-from ropewalk.runtime.backup import open_backup
-from ropewalk.runtime.extensions import extend
-from ropewalk.runtime.handles import ServiceHandle
-from ropewalk.runtime.node import open_node
-from ropewalk.runtime.restore import restore_divided
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.backups.backup import open_backup
+from ropewalk.runtime.backups.restore import restore_divided
+from ropewalk.runtime.node.node import open_node
+from ropewalk.runtime.service.extensions import extend
+from ropewalk.runtime.service.handles import ServiceHandle
+from ropewalk.runtime.service.service import Service
 from ropewalk.storage.shared_memory import SharedMemory
 from ropewalk.storage.sqlite import SqliteEngine, open_folder
 from ropewalk.testing.virtual_time import run_virtual

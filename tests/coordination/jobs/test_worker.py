@@ -14,7 +14,7 @@ from ropewalk.coordination.jobs.messages import AttemptOutcome, CancelJobs, Enqu
 from ropewalk.coordination.jobs.service import RUNS_JOBS
 from ropewalk.errors import Rejected
 from ropewalk.http import serving
-from ropewalk.runtime.extensions import extend
+from ropewalk.runtime.service.extensions import extend
 from ropewalk.storage.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import VirtualLoop, run_virtual, virtual_loop
 from tests.runtime.served import counters

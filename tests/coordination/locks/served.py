@@ -9,7 +9,7 @@ from ropewalk import open_engine, open_node
 from ropewalk.coordination.locks.client import Coordination, connected
 from ropewalk.coordination.locks.service import coordination_of
 from ropewalk.http.server import serving
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from ropewalk.testing.virtual_time import VirtualLoop, run_virtual
 from tests import patient_httpx as httpx
 

@@ -17,7 +17,7 @@ from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.http.clients.client import EndpointCaller, connect
 from ropewalk.http.endpoints import CallOptions, Endpoint
 from ropewalk.http.problems import Problem
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from tests.coordination.locks.served import both_ways, in_virtual_time, over_http
 from tests.waiting import Wait
 

@@ -7,7 +7,7 @@ from ropewalk.coordination.locks.handlers import acquire
 from ropewalk.coordination.locks.messages import Held
 from ropewalk.coordination.locks.requests import CallOptions, Claiming
 from ropewalk.coordination.locks.service import coordination
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 
 TTL_MS = 1_000
 DAY_NS = 86_400 * 10**9

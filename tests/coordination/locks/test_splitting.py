@@ -7,8 +7,8 @@ from ropewalk.coordination.locks.messages import Claims, GetClaims, Held
 from ropewalk.coordination.locks.requests import CallOptions, Claiming
 from ropewalk.coordination.locks.routes import GET_CLAIMS
 from ropewalk.coordination.locks.service import coordination_of
-from ropewalk.runtime.node import Node, open_node
-from ropewalk.runtime.repartition import split
+from ropewalk.runtime.node.node import Node, open_node
+from ropewalk.runtime.replicas.repartition import split
 from ropewalk.storage.memory import MemoryEngine
 
 NAMES = [f"space-{number}/lock" for number in range(12)]

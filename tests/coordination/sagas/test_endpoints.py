@@ -10,7 +10,7 @@ import pytest
 from ropewalk.coordination.sagas.client import answer, compensate, start, take, tasks
 from ropewalk.coordination.sagas.messages import TaskName, TaskView
 from ropewalk.core.event_feed import Feed
-from ropewalk.runtime.node import Node, open_node
+from ropewalk.runtime.node.node import Node, open_node
 from ropewalk.storage import event_history
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.virtual_time import VirtualLoop, run_virtual

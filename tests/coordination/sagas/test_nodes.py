@@ -11,8 +11,8 @@ from ropewalk.coordination.sagas.client import extend, keep, take, wait_saga
 from ropewalk.coordination.sagas.messages import TaskView
 from ropewalk.coordination.sagas.state import State
 from ropewalk.coordination.sagas.worker import working
-from ropewalk.runtime.node import Node, open_node
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.node.node import Node, open_node
+from ropewalk.runtime.service.service import Service
 from ropewalk.storage.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import VirtualLoop, run_virtual
 from ropewalk.testing.workloads.travel_services import PAID, travel

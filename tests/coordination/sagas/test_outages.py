@@ -9,7 +9,7 @@ from ropewalk.coordination.sagas.client import wait_saga
 from ropewalk.coordination.sagas.messages import TaskView
 from ropewalk.coordination.sagas.state import State
 from ropewalk.coordination.sagas.worker import working
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from ropewalk.testing.workloads.travel_services import PAID
 from tests.coordination.sagas.test_tasks import begin, in_virtual_time
 

@@ -25,7 +25,7 @@ from ropewalk.coordination.sagas.state import State
 from ropewalk.core.effects import Publish
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.http.companions import with_companions
-from ropewalk.runtime.node import Node, open_node
+from ropewalk.runtime.node.node import Node, open_node
 from ropewalk.storage.engine import Engine
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.storage.sqlite import SqliteEngine

@@ -19,7 +19,7 @@ from ropewalk.coordination.sagas.worker import working
 from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.http.clients.client import connect
 from ropewalk.http.server import serving
-from ropewalk.runtime.node import open_node
+from ropewalk.runtime.node.node import open_node
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.workloads.travel_services import PAID, travel
 from tests.access.secured import secured

@@ -17,8 +17,8 @@ from ropewalk.coordination.sagas.state import State
 from ropewalk.coordination.sagas.task_jobs import job_id
 from ropewalk.coordination.sagas.worker import working
 from ropewalk.errors import Rejected
-from ropewalk.runtime.node import Node, open_node
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.node.node import Node, open_node
+from ropewalk.runtime.service.service import Service
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.storage.sqlite import SqliteEngine
 from ropewalk.testing.virtual_time import VirtualLoop, run_virtual

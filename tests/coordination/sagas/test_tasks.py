@@ -21,7 +21,7 @@ from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.http.endpoints import CallOptions
 from ropewalk.http.problems import Problem
 from ropewalk.http.server import serving
-from ropewalk.runtime.node import Node, open_node
+from ropewalk.runtime.node.node import Node, open_node
 from ropewalk.storage import event_history
 from ropewalk.storage.engine import Engine
 from ropewalk.storage.memory import MemoryEngine

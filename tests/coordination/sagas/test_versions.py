@@ -20,7 +20,7 @@ from ropewalk.core.companions import Call
 from ropewalk.core.effects import Send
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import NotAccepted
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition import checkpoints
 from ropewalk.storage.shared_memory import SharedMemory, SharedMemoryLog
 from ropewalk.testing.virtual_time import run_virtual

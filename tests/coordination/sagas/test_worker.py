@@ -18,7 +18,7 @@ from ropewalk.coordination.sagas.state import State
 from ropewalk.coordination.sagas.worker import working
 from ropewalk.http.clients import transport
 from ropewalk.http.server import serving
-from ropewalk.runtime.node import Node, open_node
+from ropewalk.runtime.node.node import Node, open_node
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.storage.sqlite import SqliteEngine
 from ropewalk.testing.virtual_time import VirtualLoop, run_virtual

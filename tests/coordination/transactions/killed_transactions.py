@@ -6,7 +6,7 @@ python -m tests.coordination.transactions.killed_transactions FOLDER
 from typing import Any
 
 from ropewalk.coordination.transactions.client import transact, transactions
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from ropewalk.testing.workloads.transactions import Account, Deposit, Move, bank
 from tests.killed import Story, die_at_each_record
 

@@ -13,7 +13,7 @@ from ropewalk.coordination.transactions.service import with_transactions
 from ropewalk.core.keyed import Applied
 from ropewalk.errors import Rejected
 from ropewalk.http.companions import CallOptions
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from ropewalk.testing.workloads.transactions import Abort, Account, Commit, Deposit, Hold, Move, apply, parts
 from tests.waiting import until
 

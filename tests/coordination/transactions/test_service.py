@@ -19,10 +19,10 @@ from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.http.companions import CallOptions, call_companion
 from ropewalk.http.server import serving
-from ropewalk.runtime.node import Node, open_node
-from ropewalk.runtime.operations import DEADLINE
-from ropewalk.runtime.replica_set import ReplicaSet
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.node.node import Node, open_node
+from ropewalk.runtime.replicas.replica_set import ReplicaSet
+from ropewalk.runtime.service.operations import DEADLINE
+from ropewalk.runtime.service.service import Service
 from ropewalk.storage.engine import Engine
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.storage.read_levels import STRONG, ReadLevel, Stale

@@ -14,7 +14,7 @@ from ropewalk.coordination.uniqueness.service import claimed, has_unique, with_u
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected, RopewalkError
 from ropewalk.http.endpoints import CallOptions
 from ropewalk.http.problems import Problem
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from tests.runtime.served import counters
 
 TERMS = CallOptions()

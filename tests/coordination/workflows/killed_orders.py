@@ -17,7 +17,7 @@ from ropewalk.coordination.workflows.client import answer, start, wait_workflow,
 from ropewalk.coordination.workflows.state import What
 from ropewalk.errors import Rejected
 from ropewalk.host.system import now_ns
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from tests.coordination.workflows.moments import DAY_S, SHOP
 from tests.killed import Story, die_at_each_record
 from tests.waiting import Wait

@@ -18,7 +18,7 @@ from ropewalk.coordination.workflows.client import workflow
 from ropewalk.coordination.workflows.state import What
 from ropewalk.core.chain import Position
 from ropewalk.errors import Rejected
-from ropewalk.runtime.node import Node, open_node
+from ropewalk.runtime.node.node import Node, open_node
 from ropewalk.storage.engine import Storage
 from ropewalk.storage.log import Log, LogRecord
 from ropewalk.storage.memory import MemoryEngine

@@ -10,7 +10,7 @@ from ropewalk import Flow
 from ropewalk.coordination.workflows.client import start, wait_workflow
 from ropewalk.coordination.workflows.state import State
 from ropewalk.errors import Rejected
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from tests.coordination.workflows.moments import Outside, die_at_each_record, passed
 
 OUTSIDE = Outside()

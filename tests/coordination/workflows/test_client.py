@@ -27,7 +27,7 @@ from ropewalk.coordination.workflows.client import (
 from ropewalk.coordination.workflows.service import WORKFLOWS
 from ropewalk.coordination.workflows.state import State, What
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from ropewalk.testing.virtual_time import run_virtual
 from tests.coordination.workflows.moments import DAY_S, SHOP, Count, Outside, noted, passed, shop
 

@@ -8,7 +8,7 @@ from ropewalk import Flow
 from ropewalk.coordination.workflows.client import answer, start, wait_workflow, workflow
 from ropewalk.coordination.workflows.state import LATER_ATTEMPT, State, What
 from ropewalk.errors import Rejected
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from tests.coordination.workflows.moments import DAY_S, Outside, day_over, die_at_each_record, passed
 
 OUTSIDE = Outside()

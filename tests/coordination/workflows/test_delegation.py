@@ -18,9 +18,9 @@ from ropewalk.coordination.workflows.client import workflow, workflows
 from ropewalk.coordination.workflows.state import State, What
 from ropewalk.errors import Rejected
 from ropewalk.http import serving
-from ropewalk.runtime.extensions import extend
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.service.extensions import extend
+from ropewalk.runtime.service.service import Service
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests import patient_httpx as httpx

@@ -15,7 +15,7 @@ from ropewalk.coordination.workflows.service import run_workflows
 from ropewalk.coordination.workflows.state import State, What
 from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.host.tasks import open_tasks
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.calls import Bounds
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.storage.sqlite import SqliteEngine

@@ -29,7 +29,7 @@ from ropewalk.coordination.workflows.state import Entry, State, What
 from ropewalk.core.event_feed import Feed
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.host.tasks import open_tasks
-from ropewalk.runtime.node import Node, open_node
+from ropewalk.runtime.node.node import Node, open_node
 from ropewalk.storage import event_history
 from ropewalk.storage.engine import Storage
 from ropewalk.storage.memory import MemoryEngine

@@ -19,8 +19,8 @@ from ropewalk.events.cloudevents import Origin, attributes_of
 from ropewalk.events.kafka import KafkaTopic, with_kafka
 from ropewalk.events.kafka.headers import headers_of
 from ropewalk.http.server import serving
-from ropewalk.runtime.event_feeds import read_ends
-from ropewalk.runtime.event_readers import cursor_of, list_readers
+from ropewalk.runtime.calls.event_readers import cursor_of, list_readers
+from ropewalk.runtime.service.event_feeds import read_ends
 from ropewalk.storage.memory import MemoryEngine
 from tests import patient_httpx as httpx
 from tests.cli.running import ropewalk, running

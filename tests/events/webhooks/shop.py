@@ -17,7 +17,7 @@ from ropewalk.events.webhooks.messages import AddEndpoint, Command, Endpoint, Re
 from ropewalk.events.webhooks.service import with_webhooks
 from ropewalk.events.webhooks.signatures import secret_text
 from ropewalk.net.http_client.client import HttpSender
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from ropewalk.storage.engine import Engine
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.storage.read_levels import AtLeast

@@ -22,9 +22,9 @@ from ropewalk.events.webhooks.messages import (
 from ropewalk.events.webhooks.signatures import secret_text, verify
 from ropewalk.observability.metrics import REGISTRY
 from ropewalk.observability.traces import TRACER
-from ropewalk.runtime.event_readers import forget_reader, list_readers
-from ropewalk.runtime.retained_data import INVENTORY
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.calls.event_readers import forget_reader, list_readers
+from ropewalk.runtime.service.retained_data import INVENTORY
+from ropewalk.runtime.service.service import Service
 from tests.events.webhooks.receiver import CLOSED, TAKEN, Receiver, answer, receiving
 from tests.events.webhooks.shop import SECRET, Clock, Pay, Shop, numbered, orders, shop
 from tests.spans import collected

@@ -12,7 +12,7 @@ from ropewalk.events.webhooks.filters import count_behind
 from ropewalk.events.webhooks.signatures import verify
 from ropewalk.http.application import document_of
 from ropewalk.http.server import serving
-from ropewalk.runtime.node import open_node
+from ropewalk.runtime.node.node import open_node
 from ropewalk.storage.memory import MemoryEngine
 from tests import patient_httpx as httpx
 from tests.events.webhooks.machine import attempt, failed

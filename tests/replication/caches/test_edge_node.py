@@ -13,8 +13,8 @@ from starlette.responses import Response
 from ropewalk import Service
 from ropewalk.replication.caches.changes import Cached
 from ropewalk.replication.caches.edge_node import open_edge, open_proxy
-from ropewalk.runtime.handles import ServiceHandle
-from ropewalk.runtime.operations import Operation
+from ropewalk.runtime.service.handles import ServiceHandle
+from ropewalk.runtime.service.operations import Operation
 from ropewalk.storage.caches.urls import open_cache
 from ropewalk.storage.memory import MemoryEngine
 from tests import patient_httpx as httpx

@@ -20,8 +20,8 @@ from ropewalk.replication.sites.exchange import is_local
 from ropewalk.replication.sites.handlers import ASK, SEND
 from ropewalk.replication.sites.protocol import Asked, Page, packed, unpacked
 from ropewalk.replication.sites.service import at_site, open_line, with_sites
-from ropewalk.runtime.node import open_node
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.node.node import open_node
+from ropewalk.runtime.service.service import Service
 from ropewalk.storage import event_history
 from ropewalk.storage.event_history import EventsKept
 from ropewalk.storage.memory import MemoryEngine

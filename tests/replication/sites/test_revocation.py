@@ -15,7 +15,7 @@ from ropewalk.net.security.certificates import Credentials, Signer, create_certi
 from ropewalk.replication.sites.authentication import SiteAuthenticator
 from ropewalk.replication.sites.exchange import Exchange
 from ropewalk.replication.sites.revocation import read_revoked, revoke
-from ropewalk.runtime.handles import Answers, ServiceHandle
+from ropewalk.runtime.service.handles import Answers, ServiceHandle
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
 from tests import patient_httpx as httpx

@@ -10,7 +10,7 @@ from ropewalk import Applied, Service, open_node
 from ropewalk.replication.sites.exchange import Exchange
 from ropewalk.replication.sites.handlers import answer
 from ropewalk.replication.sites.service import exchanging
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
 from tests.coordination.sagas.test_tasks import passed

@@ -18,12 +18,12 @@ from ropewalk.runtime.archive.archiver import Archiver
 from ropewalk.runtime.archive.audit import audit_timeline
 from ropewalk.runtime.archive.recovery import plan_recovery
 from ropewalk.runtime.archive.store import ArchiveStore
-from ropewalk.runtime.backup import BackupBlobs
-from ropewalk.runtime.extensions import BACKUP_BLOBS, extend
-from ropewalk.runtime.node import open_nodes
+from ropewalk.runtime.backups.backup import BackupBlobs
+from ropewalk.runtime.backups.restore import restore
+from ropewalk.runtime.node.node import open_nodes
 from ropewalk.runtime.partition.calls import Bounds
-from ropewalk.runtime.restore import restore
-from ropewalk.runtime.service import Companion
+from ropewalk.runtime.service.extensions import BACKUP_BLOBS, extend
+from ropewalk.runtime.service.service import Companion
 from ropewalk.storage.blobs.files import FileBlobs
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.storage.shared_memory import SharedMemory

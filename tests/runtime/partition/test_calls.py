@@ -11,8 +11,8 @@ from ropewalk.core.machine import NO_ID, Request
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected, RopewalkError
 from ropewalk.net.disconnects import CALLER, ClientConnection
 from ropewalk.net.resilience.admission import Priority
-from ropewalk.runtime.handles import Answers
 from ropewalk.runtime.partition.calls import Bounds, Call, CallQueue
+from ropewalk.runtime.service.handles import Answers
 
 BOUNDS = Bounds(batch_requests_max=3, batch_bytes_max=30, queue_requests_max=6, queue_bytes_max=50)
 

@@ -16,7 +16,7 @@ from ropewalk.core.mailbox import Delivery, Envelope, Mailbox
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import Damaged, NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.net.transport import Transport
-from ropewalk.runtime.node import Node, open_node
+from ropewalk.runtime.node.node import Node, open_node
 from ropewalk.runtime.partition.calls import Bounds
 from ropewalk.runtime.partition.inbox import Inbox
 from ropewalk.runtime.partition.local import LocalPartition, lead

@@ -16,10 +16,10 @@ from ropewalk.core.limits import BATCH_APPLY_S, SNAPSHOTS_KEPT
 from ropewalk.core.machine import Failure, Saved
 from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import Damaged, NotAccepted, OutcomeUnknown, Rejected, RopewalkError
-from ropewalk.runtime.handles import Answers
 from ropewalk.runtime.partition.calls import Bounds
 from ropewalk.runtime.partition.local import LocalPartition, lead
 from ropewalk.runtime.partition.writer import Draft, Identity, Writer
+from ropewalk.runtime.service.handles import Answers
 from ropewalk.storage.engine import Storage
 from ropewalk.storage.log import LogRecord, Overtaken
 from ropewalk.storage.memory import MemoryEngine, MemoryLog

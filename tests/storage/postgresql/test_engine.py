@@ -29,8 +29,8 @@ from ropewalk.net.rpc import Blocked
 from ropewalk.net.security.certificates import AUTHORITY_FILE, KEY_FILE, create_certificates
 from ropewalk.net.tcp_rpc import Address
 from ropewalk.net.urls import without_password
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.restore import restore
+from ropewalk.runtime.backups.restore import restore
+from ropewalk.runtime.node.node import Node
 from ropewalk.storage.backup_format import End, Head, Part, PartitionAt, Records
 from ropewalk.storage.engine import Engine, Storage
 from ropewalk.storage.log import SharedLog

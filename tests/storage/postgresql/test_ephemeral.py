@@ -10,7 +10,7 @@ import pytest
 from ropewalk import open_node
 from ropewalk.core.chain import Position
 from ropewalk.runtime.cluster.replica_mover import Placement
-from ropewalk.runtime.partition_count import with_partitions
+from ropewalk.runtime.replicas.partition_count import with_partitions
 from ropewalk.storage.urls import open_engine
 from tests import patient_httpx as httpx
 from tests.cli.running import asked, ropewalk, running

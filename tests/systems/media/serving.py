@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from ropewalk.http.server import serving
-from ropewalk.runtime.node import open_node
+from ropewalk.runtime.node.node import open_node
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.systems.media.limits import VIEWERS_MAX
 from ropewalk.systems.media.pending_uploads import Arriving

@@ -20,7 +20,7 @@ from ropewalk import open_engine, open_node
 from ropewalk.access import AccessFolder, is_valid_link, open_guarded_nodes, sign_link
 from ropewalk.errors import Rejected
 from ropewalk.http import serving
-from ropewalk.runtime.extensions import SERVERS
+from ropewalk.runtime.service.extensions import SERVERS
 from ropewalk.systems.media.edges import open_media_edge
 from ropewalk.systems.media.service import media_with
 from ropewalk.systems.media.store import Store

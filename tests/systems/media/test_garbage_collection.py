@@ -5,7 +5,7 @@ import asyncio
 import msgspec
 
 from ropewalk.host.system import now_ns
-from ropewalk.runtime.node import open_node
+from ropewalk.runtime.node.node import open_node
 from ropewalk.storage.blobs.port import BlobHasher
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.systems.media.cleanup import clean_up

@@ -11,7 +11,7 @@ from starlette.types import Message
 
 from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import NotAccepted
-from ropewalk.runtime.handles import Reply
+from ropewalk.runtime.service.handles import Reply
 from ropewalk.storage.blobs.files import FileBlobs
 from ropewalk.storage.blobs.port import BlobHasher, BlobReader, BlobRef
 from ropewalk.storage.read_levels import ANY_STALENESS, ReadLevel

@@ -10,9 +10,9 @@ import pytest
 
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import Rejected
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.restore import restore_divided
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.backups.restore import restore_divided
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.service.service import Service
 from ropewalk.storage.sqlite import SqliteEngine
 from ropewalk.systems.payments.banks.addresses import shard_of
 from ropewalk.systems.payments.cards.tokens import card_number, new_key

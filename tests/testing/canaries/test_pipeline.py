@@ -10,9 +10,9 @@ from ropewalk.app.state_machine.execution.evaluation import AppEvaluation
 from ropewalk.cli.proving.prove_workloads import SIMULATIONS
 from ropewalk.core.mailbox import Evaluated
 from ropewalk.core.proposal import Proposal
-from ropewalk.runtime.handles import Answers
 from ropewalk.runtime.partition.leader import Leader
 from ropewalk.runtime.partition.pipeline import Pipeline
+from ropewalk.runtime.service.handles import Answers
 from ropewalk.storage import stream_failover
 from ropewalk.storage.failover_log import FailoverLog
 from ropewalk.testing.simulation.concurrent_calls import run_concurrently

@@ -16,10 +16,10 @@ from ropewalk.core.deduplication import Reply
 from ropewalk.core.keyed import KeyedMachine
 from ropewalk.core.machine import NO_ID, Batch, Outcome, Request
 from ropewalk.core.reply_store import ReplyStore
-from ropewalk.runtime.handles import Answers
 from ropewalk.runtime.partition import checkpoints, recovery
 from ropewalk.runtime.partition.replica import Replica
 from ropewalk.runtime.partition.writer import Draft, Writer
+from ropewalk.runtime.service.handles import Answers
 from ropewalk.systems.payments.ledger.commands import Operation, encode
 from ropewalk.systems.payments.ledger.layout import TRANSFER
 from ropewalk.systems.payments.ledger.machine import LedgerMachine

@@ -1,8 +1,8 @@
 """The routing of an app's calls to their partitions, for every entrance, also while the app splits.
 
     one call                 `send`
-    independent commands     a `runtime.dispatch.Dispatch` with `rerouting_of`
-    independent queries      a `runtime.read_dispatch.ReadDispatch` with `read_rerouting_of`
+    independent commands     a `runtime.calls.dispatch.Dispatch` with `rerouting_of`
+    independent queries      a `runtime.calls.read_dispatch.ReadDispatch` with `read_rerouting_of`
     ordered commands         `send_ordered`
 
 Promise:    a rerouted command keeps its request id, caller, priority and deadline.
@@ -29,11 +29,11 @@ from ropewalk.core.partitioning import partition_of
 from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.net.resilience.admission import Priority
-from ropewalk.runtime.dispatch import Rerouting
-from ropewalk.runtime.handles import Answers, PartitionHandle, ReadAnswer, ServiceHandle
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.placed_partition import level_at
-from ropewalk.runtime.read_dispatch import ReadRerouting
+from ropewalk.runtime.calls.dispatch import Rerouting
+from ropewalk.runtime.calls.placed_partition import level_at
+from ropewalk.runtime.calls.read_dispatch import ReadRerouting
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.service.handles import Answers, PartitionHandle, ReadAnswer, ServiceHandle
 from ropewalk.storage.read_levels import STRONG
 
 T = TypeVar("T")

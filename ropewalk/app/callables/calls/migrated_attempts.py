@@ -24,7 +24,7 @@ from ropewalk.coordination.jobs.messages import GetJob, JobState, JobView
 from ropewalk.coordination.workflows.messages import run_of_job
 from ropewalk.core.callers import Caller
 from ropewalk.errors import NotAccepted
-from ropewalk.runtime.handles import ServiceHandle
+from ropewalk.runtime.service.handles import ServiceHandle
 
 STEP_KEYS: Final = "step\0"
 """The beginning of the key of a command that is a step. `Step.call` follows."""

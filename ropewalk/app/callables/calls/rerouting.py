@@ -17,13 +17,13 @@ from ropewalk.app.database import messages
 from ropewalk.core.machine import Resharding
 from ropewalk.core.partitioning import Partitioning, count_of
 from ropewalk.errors import NotAccepted, OutcomeUnknown
-from ropewalk.runtime.deploy_rules import DEPLOY_RULES
-from ropewalk.runtime.handles import PartitionHandle, ServiceHandle
-from ropewalk.runtime.inspections import Inspection
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.calls.inspections import Inspection
+from ropewalk.runtime.calls.placed_partition import replica_of
+from ropewalk.runtime.cluster.deploy_rules import DEPLOY_RULES
+from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.local import LocalPartition
-from ropewalk.runtime.placed_partition import replica_of
-from ropewalk.runtime.scatter_gather import ask_each
+from ropewalk.runtime.service.handles import PartitionHandle, ServiceHandle
+from ropewalk.runtime.service.scatter_gather import ask_each
 
 T = TypeVar("T")
 

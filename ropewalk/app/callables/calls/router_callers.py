@@ -17,7 +17,7 @@ from ropewalk.http.asgi_tunnel import receive_scope, send_scope
 from ropewalk.http.authorization import access_unknown
 from ropewalk.http.problems import Problem
 from ropewalk.net.unix_sockets import FrameStream
-from ropewalk.runtime.guard import Guard
+from ropewalk.runtime.service.guard import Guard
 
 Identify = Callable[[Scope, bool], Awaitable[Caller | None]]
 """A function that returns a request's caller, given whether its route is public."""

@@ -35,10 +35,10 @@ from ropewalk.core.earlier_ids import EarlierId
 from ropewalk.core.vector_clock import VectorClock
 from ropewalk.net.disconnects import CALLER
 from ropewalk.net.resilience.admission import Priority
-from ropewalk.runtime.dispatch import Dispatch, Outcomes
-from ropewalk.runtime.handles import PartitionHandle, ReadAnswer, ServiceHandle
-from ropewalk.runtime.placed_partition import remote_leader_of
-from ropewalk.runtime.read_dispatch import ReadDispatch, ReadOutcomes
+from ropewalk.runtime.calls.dispatch import Dispatch, Outcomes
+from ropewalk.runtime.calls.placed_partition import remote_leader_of
+from ropewalk.runtime.calls.read_dispatch import ReadDispatch, ReadOutcomes
+from ropewalk.runtime.service.handles import PartitionHandle, ReadAnswer, ServiceHandle
 from ropewalk.storage.read_levels import AtLeast, ReadLevel
 
 _Answer = tuple[bytes, VectorClock]

@@ -50,7 +50,7 @@ from ropewalk.cli_toolkit.input_files import INPUT_FILE
 from ropewalk.cli_toolkit.terminal import error_console, reporting, say
 from ropewalk.core.codec import checksum
 from ropewalk.net.urls import without_password
-from ropewalk.runtime.operations import PRIORITY
+from ropewalk.runtime.service.operations import PRIORITY
 
 _BATCH_ROWS: Final = 250
 """Rows in one request. Other callers wait for a few tens of milliseconds while they run."""

@@ -30,8 +30,8 @@ from ropewalk.cli_toolkit.tables import moment
 from ropewalk.cli_toolkit.terminal import command_error, error_console, say
 from ropewalk.errors import NotAccepted, Rejected, RopewalkError, sentence
 from ropewalk.net.urls import without_password
-from ropewalk.runtime.operations import BYTES
-from ropewalk.runtime.system_tables import SystemTables
+from ropewalk.runtime.service.operations import BYTES
+from ropewalk.runtime.service.system_tables import SystemTables
 from ropewalk.storage.backup_format import Head, SnapshotsRequest, StepRequest
 
 

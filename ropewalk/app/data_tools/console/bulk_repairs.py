@@ -48,8 +48,8 @@ from ropewalk.core.codec import checksum
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.host.suspendable import run_suspendable, wait_on_loop
 from ropewalk.http.problems import bad_request, not_found
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.operations import JSON
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.service.operations import JSON
 
 _STEP: Final[msgspec.json.Decoder[RepairStep | FindCopies]] = msgspec.json.Decoder(RepairStep | FindCopies)
 

@@ -34,7 +34,7 @@ from ropewalk.console.pages.search_results import Found, results_table
 from ropewalk.coordination.private_fields import HIDDEN
 from ropewalk.errors import NotAccepted
 from ropewalk.http.problems import not_found
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 
 _CHANGE_CHARS: Final = 1_000
 _TITLE_CHARS: Final = 120

@@ -15,7 +15,7 @@ import msgspec
 
 from ropewalk.app.callables.calls.load import KEYS_REPORTED, SIGNIFICANT_RUNS, KeyRuns, ReplicaLoad, busiest
 from ropewalk.core.limits import PARTITIONS_MAX
-from ropewalk.runtime.scale_out import measured_costs
+from ropewalk.runtime.cluster.scale_out import measured_costs
 
 _BUSY: Final = 0.7
 """The share of a core from which calls begin to queue."""

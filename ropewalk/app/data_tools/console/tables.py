@@ -21,7 +21,7 @@ from ropewalk.console.markup import Child, Markup, el, joined, link
 from ropewalk.console.masking import masked, masked_key
 from ropewalk.console.pages.request import Asked, Desk, line_of
 from ropewalk.http.problems import bad_request, not_found
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 
 _VALUES_MAX: Final = 8
 """The most fields of a key or an index that a lookup takes."""

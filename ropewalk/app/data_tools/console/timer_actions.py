@@ -19,7 +19,7 @@ from ropewalk.console.markup import link
 from ropewalk.console.pages.request import Desk, is_number
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected, sentence
 from ropewalk.http.builtin_routes.dead_letter_routes import DiscardAside, RetryAside, discard_aside, retry_aside
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 
 _BATCH: Final = 500
 

@@ -33,8 +33,8 @@ from ropewalk.core.partition import Partition
 from ropewalk.core.partitioning import PartitionId, log_name, map_of
 from ropewalk.errors import Rejected, invariant
 from ropewalk.host.system import now_ns
+from ropewalk.runtime.backups.restore import restore
 from ropewalk.runtime.partition.recovery import created_with, recover
-from ropewalk.runtime.restore import restore
 from ropewalk.storage.backup_format import Frame, Head
 from ropewalk.storage.engine import Engine
 from ropewalk.storage.segment_store import open_store

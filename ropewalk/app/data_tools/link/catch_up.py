@@ -40,10 +40,10 @@ from ropewalk.core.machine import NO_ID
 from ropewalk.core.partitioning import count_of
 from ropewalk.errors import RopewalkError
 from ropewalk.host.tasks import open_tasks
-from ropewalk.runtime.inspections import Inspection
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.calls.inspections import Inspection
+from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.local import LocalPartition
-from ropewalk.runtime.scatter_gather import ask_each
+from ropewalk.runtime.service.scatter_gather import ask_each
 
 LOG = logging.getLogger("ropewalk")
 

@@ -25,7 +25,7 @@ from ropewalk.coordination.workflows.state import State
 from ropewalk.errors import RopewalkError, sentence
 from ropewalk.host.tasks import open_tasks
 from ropewalk.http.companions import ask_as, companion_of
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 
 LOG = logging.getLogger("ropewalk")
 

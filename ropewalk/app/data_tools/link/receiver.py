@@ -46,7 +46,7 @@ from ropewalk.app.state_machine.followed_tables.messages import (
 )
 from ropewalk.core.machine import NO_ID
 from ropewalk.core.partitioning import count_of
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 
 _DIVISIBLE: Final = ("too_large", "timeout")
 """The refusals that a smaller step may avoid."""

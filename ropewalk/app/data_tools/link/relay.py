@@ -39,7 +39,7 @@ from ropewalk.app.state_machine.followed_tables.messages import FollowedTable, L
 from ropewalk.core.attention import STALLED_S, Finding
 from ropewalk.errors import Rejected, RopewalkError, sentence
 from ropewalk.host.tasks import background_tasks
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 
 LOG = logging.getLogger("ropewalk")
 

@@ -27,7 +27,7 @@ from ropewalk.core.attention import Finding
 from ropewalk.errors import NotAccepted, Rejected, sentence
 
 if TYPE_CHECKING:
-    from ropewalk.runtime.node import Node
+    from ropewalk.runtime.node.node import Node
 
 LOG = logging.getLogger("ropewalk")
 

@@ -26,8 +26,8 @@ from ropewalk.coordination.jobs.messages import ListQueues, QueueView
 from ropewalk.coordination.workflows.client import workflows
 from ropewalk.coordination.workflows.limits import RUNS_PAGE_MAX
 from ropewalk.coordination.workflows.state import State
-from ropewalk.runtime.inspections import Inspection
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.calls.inspections import Inspection
+from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.storage.read_levels import STRONG
 

@@ -1,4 +1,4 @@
-"""An app's changes, from the steps of `runtime.backup`.
+"""An app's changes, from the steps of `runtime.backups.backup`.
 
 A busy node keeps its log for only seconds, and a large copy takes minutes. So during a copy, a thread saves the steps
 after it in temporary files. Without that, each copy would end behind the log, and need another.

@@ -35,8 +35,8 @@ from ropewalk.app.state_machine.execution.mirror_reports import REPORT_INTERVAL_
 from ropewalk.core.attention import STALLED_S, Finding
 from ropewalk.errors import RopewalkError, sentence
 from ropewalk.host.tasks import background_tasks, is_set_within, open_tasks
-from ropewalk.runtime.backup import open_step_or_backup
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.backups.backup import open_step_or_backup
+from ropewalk.runtime.node.node import Node
 from ropewalk.storage.backup_format import StepRequest
 
 LOG = logging.getLogger("ropewalk")

@@ -28,7 +28,7 @@ from ropewalk.app.data_tools.sql.target import OtherMirror, SqlTarget, Unguarded
 from ropewalk.app.data_tools.sql.values import ValueNotes, rounding_note
 from ropewalk.core.codec import checksum, encode_value
 from ropewalk.errors import Damaged, Rejected, sentence
-from ropewalk.runtime.system_tables import SystemSnapshot, SystemTable, SystemTables
+from ropewalk.runtime.service.system_tables import SystemSnapshot, SystemTable, SystemTables
 from ropewalk.storage.backup_format import Head, SnapshotsRequest, positions_of
 from ropewalk.storage.files import FolderInUse
 from ropewalk.storage.identity import DataIdentity

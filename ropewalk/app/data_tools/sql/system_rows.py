@@ -14,7 +14,7 @@ from ropewalk.app.data_tools.sql.target import SqlRows, SqlTarget
 from ropewalk.app.data_tools.sql.values import Inexact, stored_moment
 from ropewalk.app.database.rows.cells import cell_text
 from ropewalk.errors import Rejected
-from ropewalk.runtime.system_tables import SystemTable, WideInt
+from ropewalk.runtime.service.system_tables import SystemTable, WideInt
 
 _TYPES: Final[dict[object, ColumnType]] = {
     str: ColumnType.TEXT,

@@ -21,7 +21,7 @@ from ropewalk.core.partition import Partition
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import Damaged
 from ropewalk.runtime.partition.recovery import catch_up, open_own_stores, shape_of
-from ropewalk.runtime.system_tables import SystemSnapshot, SystemTables
+from ropewalk.runtime.service.system_tables import SystemSnapshot, SystemTables
 from ropewalk.storage import event_history
 from ropewalk.storage.backup_format import Content, End, Frame, Head, Part, PartitionAt, Piece, Records
 from ropewalk.storage.files import FileSegmentStore, FolderLock

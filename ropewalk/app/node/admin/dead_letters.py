@@ -20,8 +20,8 @@ from ropewalk.app.state_machine.failed_calls import Term
 from ropewalk.app.state_machine.machine import AppMachine
 from ropewalk.errors import NotAccepted, OutcomeUnknown
 from ropewalk.http.builtin_routes.dead_letter_routes import QUEUED_LETTERS, QueuedLetters
-from ropewalk.runtime.inspections import Inspection
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.calls.inspections import Inspection
+from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.local import LocalPartition
 
 _WAIT_S: Final = 3.0

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from ropewalk.app.callables.registry import Registry
 
 if TYPE_CHECKING:
-    from ropewalk.runtime.node import Node
+    from ropewalk.runtime.node.node import Node
 
 _NAMED_MAX: Final = 10
 """The calls that one entry names. The node's log has them all."""

@@ -16,10 +16,10 @@ from ropewalk.app.state_machine.failed_calls import Term, enqueued_in
 from ropewalk.app.state_machine.machine import AppMachine
 from ropewalk.console.masking import masked_key
 from ropewalk.errors import NotAccepted
-from ropewalk.runtime.inspections import Inspection
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.calls.inspections import Inspection
+from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.local import LocalPartition
-from ropewalk.runtime.scatter_gather import ask_each
+from ropewalk.runtime.service.scatter_gather import ask_each
 
 _WAIT_S: Final = 0.5
 

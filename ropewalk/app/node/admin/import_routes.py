@@ -24,8 +24,8 @@ from ropewalk.errors import Failed
 from ropewalk.http.authorization import check_permission, count_batch, verified_caller
 from ropewalk.http.problems import bad_request, not_found
 from ropewalk.http.requests import body_of, json_response
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.operations import JSON, Operation
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.service.operations import JSON, Operation
 
 _REQUEST: Final[msgspec.json.Decoder[ImportRequest]] = msgspec.json.Decoder(ImportRequest)
 

@@ -13,8 +13,8 @@ from ropewalk.app.node.admin.repair_calls import send_mirror_report
 from ropewalk.app.state_machine.execution.mirror_reports import REPORTS_PATH, MirrorReceipt, MirrorReport
 from ropewalk.http.problems import bad_request
 from ropewalk.http.requests import body_of, json_response
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.operations import JSON, Operation
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.service.operations import JSON, Operation
 
 
 async def _report(node: Node, request: Request) -> Response:

@@ -9,8 +9,8 @@ from ropewalk.app.database.transactions.registered_readers import registration_c
 from ropewalk.app.node.admin.repair_calls import send_built_in
 from ropewalk.core.event_fields import Reads
 from ropewalk.core.machine import NO_ID
-from ropewalk.runtime.inspections import Inspection
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.calls.inspections import Inspection
+from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.local import LocalPartition
 
 

@@ -21,9 +21,9 @@ from ropewalk.core.callers import Caller
 from ropewalk.core.chain import Position
 from ropewalk.core.logged_callers import attributed
 from ropewalk.core.machine import NO_ID, Request
-from ropewalk.runtime.handles import PartitionHandle
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.placed_partition import replica_of
+from ropewalk.runtime.calls.placed_partition import replica_of
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.service.handles import PartitionHandle
 from ropewalk.storage.read_levels import STRONG, AtLeast
 
 _DEADLINE_S: Final = 30.0

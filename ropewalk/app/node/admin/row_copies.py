@@ -26,7 +26,7 @@ from ropewalk.coordination.workflows.client import journal_page, workflows
 from ropewalk.coordination.workflows.state import State, as_json
 from ropewalk.core.json_layouts import decode_exactly
 from ropewalk.errors import Rejected, RopewalkError
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 
 _SEARCH_S: Final = 5.0
 

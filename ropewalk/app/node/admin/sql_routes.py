@@ -21,8 +21,8 @@ from ropewalk.errors import Failed, Rejected
 from ropewalk.http.disconnect import unless_disconnected
 from ropewalk.http.problems import bad_request, no_such_path
 from ropewalk.http.requests import body_of, deadline_s_of
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.operations import JSON, Operation
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.service.operations import JSON, Operation
 
 _CLIENT_HAS_LEFT: Final = 499
 

@@ -33,11 +33,11 @@ from ropewalk.app.state_machine.execution.repairs import etag_of
 from ropewalk.app.state_machine.machine import AppMachine
 from ropewalk.core.partitioning import Partitioning
 from ropewalk.errors import NotAccepted, OutcomeUnknown
-from ropewalk.runtime.handles import PartitionHandle
-from ropewalk.runtime.inspections import Inspection
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.calls.inspections import Inspection
+from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.local import LocalPartition
-from ropewalk.runtime.scatter_gather import ask_each
+from ropewalk.runtime.service.handles import PartitionHandle
+from ropewalk.runtime.service.scatter_gather import ask_each
 from ropewalk.storage.read_levels import STRONG
 
 DELETED: Final = "-deleted"

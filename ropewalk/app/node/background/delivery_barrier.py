@@ -22,9 +22,9 @@ from ropewalk.app.node.background.link_progress import wait_for_linked_calls
 from ropewalk.app.node.background.message_barrier import wait_for_messages
 from ropewalk.coordination.workflows.overdue import stall_finding
 from ropewalk.errors import RopewalkError
-from ropewalk.runtime.handles import ServiceHandle
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.partition_count import is_app
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.replicas.partition_count import is_app
+from ropewalk.runtime.service.handles import ServiceHandle
 
 _START_WAIT_S: Final = 5.0
 """Longer than the longest pause between two deliveries. A partition that is down must not prevent a start."""

@@ -34,11 +34,11 @@ from ropewalk.events.subscriptions import Subscription
 from ropewalk.host.tasks import open_tasks
 from ropewalk.http.builtin_routes.event_routes import EventView, Feeds
 from ropewalk.http.clients.client import ServiceClient
+from ropewalk.runtime.calls.inspections import Inspection
 from ropewalk.runtime.cluster.purge import PATIENCE_S
-from ropewalk.runtime.handles import PartitionHandle
-from ropewalk.runtime.inspections import Inspection
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.local import LocalPartition
+from ropewalk.runtime.service.handles import PartitionHandle
 
 _POLL_S: Final = 0.005
 _POLL_MAX_S: Final = 0.25

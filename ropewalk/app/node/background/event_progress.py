@@ -21,10 +21,10 @@ from ropewalk.app.state_machine.machine import AppMachine
 from ropewalk.errors import RopewalkError
 from ropewalk.events.messages import Ends
 from ropewalk.host.retry_loops import schedule
-from ropewalk.runtime.inspections import Inspection
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.calls.inspections import Inspection
+from ropewalk.runtime.calls.placed_partition import replica_of
+from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.local import LocalPartition
-from ropewalk.runtime.placed_partition import replica_of
 
 LOG: Final = logging.getLogger("ropewalk")
 

@@ -22,10 +22,10 @@ from ropewalk.app.state_machine.machine import AppMachine
 from ropewalk.core.mailbox import MARKS
 from ropewalk.errors import NotAccepted, OutcomeUnknown
 from ropewalk.events.positions import Marks, Positions, store_marks
-from ropewalk.runtime.handles import PartitionHandle
-from ropewalk.runtime.inspections import Inspection
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.calls.inspections import Inspection
+from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.local import LocalPartition
+from ropewalk.runtime.service.handles import PartitionHandle
 
 LOG: Final = logging.getLogger("ropewalk")
 

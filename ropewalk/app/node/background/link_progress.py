@@ -15,10 +15,10 @@ from ropewalk.app.node.background.event_delivery import wait_for_inbox
 from ropewalk.app.state_machine.followed_tables.messages import stored_link
 from ropewalk.app.state_machine.machine import AppMachine
 from ropewalk.errors import NotAccepted, Rejected
-from ropewalk.runtime.inspections import Inspection
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.calls.inspections import Inspection
+from ropewalk.runtime.calls.placed_partition import replica_of
+from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.local import LocalPartition
-from ropewalk.runtime.placed_partition import replica_of
 
 _STALLED_S: Final = 30.0
 _POLL_S: Final = 0.02

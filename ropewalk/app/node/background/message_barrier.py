@@ -12,13 +12,13 @@ from ropewalk.app.callables.calls.rerouting import active_partitions
 from ropewalk.core.mailbox import MailCounts
 from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.host.retry_loops import retry, schedule
-from ropewalk.runtime.handles import PartitionHandle, ServiceHandle
-from ropewalk.runtime.inspections import Inspection
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.calls.inspections import Inspection
+from ropewalk.runtime.calls.placed_partition import replica_of
+from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.local import LocalPartition
-from ropewalk.runtime.partition_count import is_app
-from ropewalk.runtime.placed_partition import replica_of
-from ropewalk.runtime.scatter_gather import ask_each
+from ropewalk.runtime.replicas.partition_count import is_app
+from ropewalk.runtime.service.handles import PartitionHandle, ServiceHandle
+from ropewalk.runtime.service.scatter_gather import ask_each
 from ropewalk.storage.read_levels import STRONG
 
 _PAUSES_S: Final = (0.002, 0.01, 0.05, 0.2)

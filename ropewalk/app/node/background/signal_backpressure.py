@@ -17,8 +17,8 @@ from ropewalk.app.node.background.message_barrier import wait_for_messages
 from ropewalk.coordination.workflows.limits import SIGNALS_MAX
 from ropewalk.core.limits import EVENTS_READ_MAX
 from ropewalk.errors import RopewalkError
-from ropewalk.runtime.inspections import Inspection
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.calls.inspections import Inspection
+from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.local import LocalPartition
 
 if TYPE_CHECKING:

@@ -25,7 +25,7 @@ from ropewalk.events.commits import CursorCommitter
 from ropewalk.events.positions import Positions, begin_position, read_positions, store_marks
 from ropewalk.http.builtin_routes.event_routes import EventView, Feeds
 from ropewalk.http.clients.client import ServiceClient
-from ropewalk.runtime.handles import PartitionHandle
+from ropewalk.runtime.service.handles import PartitionHandle
 
 LOG: Final = logging.getLogger("ropewalk")
 

@@ -16,7 +16,7 @@ from ropewalk.core.attention import Finding
 from ropewalk.events.kafka.source import TopicSubscription
 from ropewalk.events.kafka.topic import KafkaMessage
 from ropewalk.events.positions import Positions, read_positions, store_marks
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 
 
 async def deliver_messages(code: Registry, source: TopicSource, node: Node) -> None:

@@ -21,9 +21,9 @@ from ropewalk.http.endpoints import CallOptions
 from ropewalk.http.router import Router
 from ropewalk.observability.error_groups import ErrorGroup, FunctionKey, add_group
 from ropewalk.observability.function_meters import CallCounts
-from ropewalk.runtime.handles import ServiceHandle
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.operations import DEADLINE_PARAMETER
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.service.handles import ServiceHandle
+from ropewalk.runtime.service.operations import DEADLINE_PARAMETER
 
 _EVERY_S: Final = 2.0
 _GROUPS_MAX: Final = 8

@@ -50,7 +50,7 @@ from ropewalk.net.resilience.client import Client
 from ropewalk.net.resilience.deadlines import Deadline
 from ropewalk.net.resilience.outcomes import ForeignAnswer
 from ropewalk.net.resilience.retries import Failure, Idempotency, persistent_pause_s
-from ropewalk.runtime.operations import PRIORITY, STAMP
+from ropewalk.runtime.service.operations import PRIORITY, STAMP
 from ropewalk.storage.read_levels import Strong
 
 _IN_FLIGHT: Final = 2

@@ -18,7 +18,7 @@ from ropewalk.app.node.client.call_batcher import RemoteCall
 from ropewalk.app.node.serving.routes import path_of
 from ropewalk.app.node.serving.schemas import result_member
 from ropewalk.http.clients.transport import HttpRequest, seeing
-from ropewalk.runtime.operations import PRIORITY, STAMP
+from ropewalk.runtime.service.operations import PRIORITY, STAMP
 
 _MEMBERS: Final = msgspec.json.Decoder(dict[str, msgspec.Raw])
 

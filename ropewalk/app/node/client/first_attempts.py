@@ -26,7 +26,7 @@ from ropewalk.errors import Rejected
 from ropewalk.http.clients.transport import FirstAttempt, HttpTarget, error_of
 from ropewalk.net.http_client.connection import Response
 from ropewalk.net.resilience.limits import LAST_MOMENT_S
-from ropewalk.runtime.operations import TOKEN
+from ropewalk.runtime.service.operations import TOKEN
 
 _CALLS_MAX: Final = 8
 """With more calls in progress, they go in batches. With so many, batches still cost both sides more."""

@@ -27,7 +27,7 @@ from ropewalk.http.clients.transport import Answered, error_of
 from ropewalk.http.problems import MEDIA_TYPE, Problem
 from ropewalk.net.resilience.outcomes import ForeignAnswer
 from ropewalk.net.urls import without_password
-from ropewalk.runtime.operations import STAMP
+from ropewalk.runtime.service.operations import STAMP
 
 
 class LiveClient:

@@ -32,11 +32,11 @@ from ropewalk.core.partitioning import count_of
 from ropewalk.errors import NotAccepted, OutcomeUnknown, RopewalkError
 from ropewalk.host.tasks import Tasks, open_tasks
 from ropewalk.observability.metrics import live_query_runs, live_query_watchers
-from ropewalk.runtime.handles import PartitionHandle
-from ropewalk.runtime.inspections import Inspection
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.calls.inspections import Inspection
+from ropewalk.runtime.calls.placed_partition import replica_of
+from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.local import LocalPartition
-from ropewalk.runtime.placed_partition import replica_of
+from ropewalk.runtime.service.handles import PartitionHandle
 from ropewalk.storage.read_levels import STRONG, AtLeast, Stale
 
 _POLL_S: Final = 0.25

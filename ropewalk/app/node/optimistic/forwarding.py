@@ -21,9 +21,9 @@ from ropewalk.core.machine import Request
 from ropewalk.errors import Bug, RopewalkError
 from ropewalk.net.resilience.admission import Priority
 from ropewalk.net.rpc import RpcTransport
-from ropewalk.runtime import leader_protocol as wire
-from ropewalk.runtime.handles import Answers
-from ropewalk.runtime.remote_partition import PLAIN_CODEC, BatchCodec, OnOutcomes, RemotePartition, StartTask
+from ropewalk.runtime.calls import leader_protocol as wire
+from ropewalk.runtime.calls.remote_partition import PLAIN_CODEC, BatchCodec, OnOutcomes, RemotePartition, StartTask
+from ropewalk.runtime.service.handles import Answers
 from ropewalk.storage.descriptors import DESCRIPTORS
 
 _COPY_AGAIN_S: Final = 1.0

@@ -7,8 +7,8 @@ import msgspec
 
 from ropewalk.core.chain import Position
 from ropewalk.core.machine import Event, Message
-from ropewalk.runtime.handles import Answers
-from ropewalk.runtime.leader_protocol import SubmitEach
+from ropewalk.runtime.calls.leader_protocol import SubmitEach
+from ropewalk.runtime.service.handles import Answers
 
 MARK: Final = b"\xc1"
 """The first byte of these requests. MessagePack never uses it, so no other request begins with it."""

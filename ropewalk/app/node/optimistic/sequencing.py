@@ -30,10 +30,10 @@ from ropewalk.core.proposal import Proposal
 from ropewalk.errors import RopewalkError
 from ropewalk.net.resilience.admission import Priority
 from ropewalk.net.resilience.limits import ADMISSION_FLOOR
-from ropewalk.runtime.handles import Answers
 from ropewalk.runtime.partition.calls import Bounds, Call, CallQueue, error_of
 from ropewalk.runtime.partition.evaluator import Evaluator
 from ropewalk.runtime.partition.inbox import Arrival
+from ropewalk.runtime.service.handles import Answers
 
 HOLD_MAX_NS: Final = 200_000_000
 """How long an announcement counts. A worker that is killed or stopped delays the other calls once, by this much."""

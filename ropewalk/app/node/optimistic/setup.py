@@ -15,8 +15,8 @@ from ropewalk.app.state_machine.machine import AppMachine
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.host.system import now_ns
 from ropewalk.observability.metrics import APP_ATTEMPTS
-from ropewalk.runtime.extensions import CALLED_WORKERS, REMOTE_PARTITION, RPC_SERVER, extend
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.service.extensions import CALLED_WORKERS, REMOTE_PARTITION, RPC_SERVER, extend
+from ropewalk.runtime.service.service import Service
 from ropewalk.storage.files import FileSegmentStore, ForeignFiles
 from ropewalk.storage.memory import MemorySegmentStore
 from ropewalk.storage.segment_store import SegmentStore

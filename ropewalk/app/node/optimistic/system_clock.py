@@ -13,7 +13,7 @@ from types import CodeType, FunctionType
 from typing import Any, Final
 
 from ropewalk.app.database.transactions.tables import Table
-from ropewalk.runtime.code_fingerprint import reached_objects
+from ropewalk.runtime.determinism.code_fingerprint import reached_objects
 
 _CALENDARS: Final = frozenset(("now", "utcnow", "today", "localdate", "localtime", "uuid1", "uuid6", "uuid7"))
 _TIME_FUNCTIONS: Final = frozenset(("time", "time_ns", "monotonic", "monotonic_ns", "gmtime", "strftime"))

@@ -1,4 +1,4 @@
-"""An app's answers to its cluster during a deploy: see `runtime.deploy_rules`.
+"""An app's answers to its cluster during a deploy: see `runtime.cluster.deploy_rules`.
 
 Checked by: tests/app/test_overlapping_deploys.py
 """
@@ -19,11 +19,11 @@ from ropewalk.core.partitioning import PartitionId, log_name
 from ropewalk.core.pausable import Pausable, run_to_end
 from ropewalk.errors import NotAccepted, OutcomeUnknown, RopewalkError
 from ropewalk.net.resilience.outcomes import Unreachable
-from ropewalk.runtime.deploy_rules import RemoteCheck
-from ropewalk.runtime.inspections import Inspection
+from ropewalk.runtime.calls.inspections import Inspection
+from ropewalk.runtime.calls.placed_partition import PlacedPartition
+from ropewalk.runtime.calls.remote_partition import RemotePartition
+from ropewalk.runtime.cluster.deploy_rules import RemoteCheck
 from ropewalk.runtime.partition.local import LocalPartition
-from ropewalk.runtime.placed_partition import PlacedPartition
-from ropewalk.runtime.remote_partition import RemotePartition
 
 if TYPE_CHECKING:
     from ropewalk.coordination.jobs.machine import JobMachine

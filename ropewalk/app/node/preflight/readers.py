@@ -21,7 +21,7 @@ from ropewalk.core.event_fields import ReadField, Reads, SchemaFields
 from ropewalk.core.partition import Partition
 from ropewalk.events.anchors import replay_advice
 from ropewalk.events.positions import Positions
-from ropewalk.runtime.event_readers import WEBHOOK
+from ropewalk.runtime.calls.event_readers import WEBHOOK
 
 
 def event_warnings(code: Registry, stored: StoredApp) -> list[str]:

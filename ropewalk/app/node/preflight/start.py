@@ -16,8 +16,8 @@ from ropewalk.core.partition import Partition
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import RopewalkError
 from ropewalk.runtime.partition.recovery import recover
-from ropewalk.runtime.partition_count import has_records
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.replicas.partition_count import has_records
+from ropewalk.runtime.service.service import Service
 from ropewalk.storage.engine import Engine
 from ropewalk.storage.roster import PlacingEngine
 

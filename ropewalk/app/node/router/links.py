@@ -38,7 +38,7 @@ from ropewalk.app.node.router.routes import FunctionRoute, PartitionCache
 from ropewalk.core.limits import DEADLINE_DEFAULT_S, DEADLINE_MAX_S
 from ropewalk.core.partitioning import count_of
 from ropewalk.errors import NotAccepted, OutcomeUnknown, RopewalkError
-from ropewalk.runtime.operations import DEADLINE
+from ropewalk.runtime.service.operations import DEADLINE
 
 _BATCH_MAX: Final = 128
 """A larger batch would save almost nothing more."""

@@ -42,10 +42,10 @@ from ropewalk.http.server import accepting, host_check_of, listening_url, node_c
 from ropewalk.net.listener import open_listener
 from ropewalk.net.unix_sockets import short_address
 from ropewalk.net.urls import is_local_host
-from ropewalk.runtime.extensions import CALLED_WORKERS
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.operations import Operation
-from ropewalk.runtime.placed_partition import replica_of
+from ropewalk.runtime.calls.placed_partition import replica_of
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.service.extensions import CALLED_WORKERS
+from ropewalk.runtime.service.operations import Operation
 
 _LINKS_MAX: Final = 64
 

@@ -44,11 +44,11 @@ from ropewalk.http.authorization import check_permission, count_batch, verified_
 from ropewalk.http.budgets import hold_bytes
 from ropewalk.http.problems import bad_request
 from ropewalk.http.requests import body_of, deadline_s_of, json_response, priority_of, request_id_of
-from ropewalk.runtime.handles import PartitionHandle
-from ropewalk.runtime.inspections import Inspection
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.operations import COMMAND_PARAMETERS, JSON, Operation
+from ropewalk.runtime.calls.inspections import Inspection
+from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.local import LocalPartition
+from ropewalk.runtime.service.handles import PartitionHandle
+from ropewalk.runtime.service.operations import COMMAND_PARAMETERS, JSON, Operation
 
 COMMANDS_MAX: Final = 1_000
 """Commands in one batch. Other callers of a partition wait while it runs them."""

@@ -51,11 +51,13 @@ from ropewalk.http.requests import (
 )
 from ropewalk.net.disconnects import CALLER
 from ropewalk.observability.traces import traces_all
-from ropewalk.runtime.dispatch import Dispatch, Outcomes
-from ropewalk.runtime.extensions import CALLED_WORKERS
-from ropewalk.runtime.handles import PartitionHandle
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.operations import (
+from ropewalk.runtime.calls.dispatch import Dispatch, Outcomes
+from ropewalk.runtime.calls.placed_partition import replica_of
+from ropewalk.runtime.calls.read_dispatch import ReadDispatch, ReadOutcomes
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.service.extensions import CALLED_WORKERS
+from ropewalk.runtime.service.handles import PartitionHandle
+from ropewalk.runtime.service.operations import (
     DEADLINE_PARAMETER,
     IN_HANDLER,
     JSON,
@@ -64,8 +66,6 @@ from ropewalk.runtime.operations import (
     STAMP,
     Operation,
 )
-from ropewalk.runtime.placed_partition import replica_of
-from ropewalk.runtime.read_dispatch import ReadDispatch, ReadOutcomes
 
 COMMANDS_PATH: Final = "/commands/-/batch"
 QUERIES_PATH: Final = "/queries/-/batch"

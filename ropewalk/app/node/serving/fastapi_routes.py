@@ -65,7 +65,14 @@ from ropewalk.http.requests import (
     priority_of,
 )
 from ropewalk.observability.metrics import access_refused
-from ropewalk.runtime.operations import COMMAND_PARAMETERS, JSON, LEVEL_PARAMETERS, STAMP, WRITE_PARAMETERS, Parameter
+from ropewalk.runtime.service.operations import (
+    COMMAND_PARAMETERS,
+    JSON,
+    LEVEL_PARAMETERS,
+    STAMP,
+    WRITE_PARAMETERS,
+    Parameter,
+)
 from ropewalk.storage.read_levels import STRONG
 
 _STAMP: Final = STAMP.lower().encode()

@@ -46,9 +46,9 @@ from ropewalk.http.problems import REFUSAL, Problem, problem_response
 from ropewalk.http.protocol.direct_commands import CommandHandler, QueryHandler
 from ropewalk.http.requests import EARLIER_ID, body_of, deadline_s_of, key_of, level_of, priority_of, request_id_of
 from ropewalk.http.responses import whole_response
-from ropewalk.runtime.handles import ServiceHandle
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.operations import (
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.service.handles import ServiceHandle
+from ropewalk.runtime.service.operations import (
     COMMAND_PARAMETERS,
     IN_HANDLER,
     JSON,

@@ -26,7 +26,7 @@ from ropewalk.core.callers import Caller
 from ropewalk.http.authorization import verified_caller
 from ropewalk.http.problems import bad_request
 from ropewalk.http.requests import key_of, query_of
-from ropewalk.runtime.operations import (
+from ropewalk.runtime.service.operations import (
     STAMP,
 )
 

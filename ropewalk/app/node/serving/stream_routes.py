@@ -28,7 +28,7 @@ from ropewalk.app.node.live.event_stream import Ending, event_data, stream_respo
 from ropewalk.app.node.serving.routes import error_response, problem_of
 from ropewalk.errors import Failed, NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.http.problems import bad_request
-from ropewalk.runtime.operations import Parameter
+from ropewalk.runtime.service.operations import Parameter
 
 WATCH_PARAMETERS: Final = (
     Parameter("id", "The run's id."),

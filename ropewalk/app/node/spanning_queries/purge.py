@@ -18,12 +18,12 @@ from ropewalk.app.database.transactions.queue import ENQUEUED
 from ropewalk.app.state_machine.machine import AppMachine
 from ropewalk.app.state_machine.spanning_locks.lock_table import stored_locks
 from ropewalk.errors import NotAccepted
+from ropewalk.runtime.calls.placed_partition import replica_of
 from ropewalk.runtime.cluster.purge import PATIENCE_S
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.partition.purge import POLL_S
-from ropewalk.runtime.placed_partition import replica_of
-from ropewalk.runtime.retained_data import RetainedData
+from ropewalk.runtime.service.retained_data import RetainedData
 from ropewalk.storage.read_levels import STRONG
 
 _ROWS_A_TURN: Final = 500

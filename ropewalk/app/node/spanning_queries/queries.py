@@ -62,10 +62,10 @@ from ropewalk.core.partitioning import PartitionId, log_name
 from ropewalk.errors import Damaged, Failed, NotAccepted, OutcomeUnknown, RopewalkError
 from ropewalk.host.suspendable import run_suspendable, wait_on_loop
 from ropewalk.host.time_slices import time_slices
-from ropewalk.runtime.handles import PartitionHandle, ReadAnswer, UnfinishedRead
-from ropewalk.runtime.inspections import Inspection
+from ropewalk.runtime.calls.inspections import Inspection
+from ropewalk.runtime.calls.placed_partition import level_at, replica_of
 from ropewalk.runtime.partition.local import LocalPartition
-from ropewalk.runtime.placed_partition import level_at, replica_of
+from ropewalk.runtime.service.handles import PartitionHandle, ReadAnswer, UnfinishedRead
 from ropewalk.storage.read_levels import ANY_STALENESS, STRONG, ReadLevel
 
 T = TypeVar("T")

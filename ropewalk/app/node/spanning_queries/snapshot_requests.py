@@ -24,7 +24,7 @@ from ropewalk.app.state_machine.spanning_commands.query_view import WriteLocks, 
 from ropewalk.app.state_machine.spanning_locks.lock_messages import PART_BYTES, Commit
 from ropewalk.core.lsm.memtable import ROW_OVERHEAD_BYTES
 from ropewalk.errors import NotAccepted
-from ropewalk.runtime.inspections import Inspection
+from ropewalk.runtime.calls.inspections import Inspection
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.storage.read_levels import STRONG
 

@@ -11,8 +11,8 @@ from ropewalk.app.database.store.keys import END
 from ropewalk.app.database.store.schema import prefix_of
 from ropewalk.app.state_machine.machine import AppMachine
 from ropewalk.core.partitioning import PartitionMap, partition_of
-from ropewalk.runtime.inspections import Inspection
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.calls.inspections import Inspection
+from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.storage.read_levels import STRONG
 

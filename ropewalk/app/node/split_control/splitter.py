@@ -27,12 +27,12 @@ from ropewalk.core.logged_callers import attributed
 from ropewalk.core.machine import NO_ID, Request
 from ropewalk.core.partitioning import PartitionMap, log_name, map_of, partition_of
 from ropewalk.errors import NotAccepted, Rejected, sentence
-from ropewalk.runtime.inspections import Inspection
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.online_split import SplitPlan, SplitRequest, SplitStatus
+from ropewalk.runtime.calls.inspections import Inspection
+from ropewalk.runtime.cluster.scale_out import measured_costs
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.node.split_preflight import check_headroom
 from ropewalk.runtime.partition.local import LocalPartition
-from ropewalk.runtime.scale_out import measured_costs
-from ropewalk.runtime.split_preflight import check_headroom
+from ropewalk.runtime.service.online_split import SplitPlan, SplitRequest, SplitStatus
 from ropewalk.storage.read_levels import STRONG
 
 _ANSWER_S: Final = 3.0

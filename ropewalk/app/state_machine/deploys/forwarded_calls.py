@@ -26,7 +26,7 @@ from ropewalk.app.database.store.schema import Schema
 from ropewalk.app.errors import Refuse
 from ropewalk.app.state_machine.deploys.overlaps import Overlap
 from ropewalk.errors import NotAccepted, described
-from ropewalk.runtime.placed_partition import PlacedPartition
+from ropewalk.runtime.calls.placed_partition import PlacedPartition
 
 LOG = logging.getLogger("ropewalk")
 

@@ -22,7 +22,7 @@ from typing import Final
 from ropewalk.app.callables.registry import Registry
 from ropewalk.core.codec import checksum
 from ropewalk.observability.tracebacks import is_users, short_text
-from ropewalk.runtime.code_fingerprint import reached_objects
+from ropewalk.runtime.determinism.code_fingerprint import reached_objects
 
 RELEASE_VARIABLE: Final = "ROPEWALK_RELEASE"
 

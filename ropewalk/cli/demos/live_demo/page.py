@@ -15,7 +15,7 @@ from ropewalk.console.formatting import pluralize
 from ropewalk.console.markup import Markup, el
 from ropewalk.console.pages.systems import panel_sections
 from ropewalk.http.problems import not_found
-from ropewalk.runtime.panels import Fact, Panel
+from ropewalk.runtime.service.panels import Fact, Panel
 
 EventKind = Literal["step", "fault", "recovery"]
 

@@ -36,7 +36,7 @@ from ropewalk.host.ports import claim_ports
 from ropewalk.host.tasks import Tasks, open_tasks
 from ropewalk.http.clients.httpx_clients import async_http_client
 from ropewalk.http.server import serving_application
-from ropewalk.runtime.operations import Operation
+from ropewalk.runtime.service.operations import Operation
 
 T = TypeVar("T")
 

@@ -27,8 +27,8 @@ from ropewalk.http.clients.httpx_clients import async_http_client
 from ropewalk.http.problems import INTERNAL_ERROR, REFUSAL
 from ropewalk.net.rpc import RpcTransport
 from ropewalk.net.security.access_folder import AccessFolder
-from ropewalk.runtime.handles import Answers
-from ropewalk.runtime.operations import DEADLINE, IDEMPOTENCY_KEY, JSON, TOKEN
+from ropewalk.runtime.service.handles import Answers
+from ropewalk.runtime.service.operations import DEADLINE, IDEMPOTENCY_KEY, JSON, TOKEN
 from ropewalk.testing.checkers.history import Broken
 from ropewalk.testing.cluster.clients import Callers
 from ropewalk.testing.promises import Promise

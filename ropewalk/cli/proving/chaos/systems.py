@@ -14,7 +14,7 @@ from ropewalk.cli.proving.chaos.access import PROVER
 from ropewalk.cli_toolkit.registry import load_part, parts
 from ropewalk.core.machine import Request
 from ropewalk.errors import Rejected
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.service.service import Service
 from ropewalk.testing.checkers.history import Acknowledged, ChecksClientHistory
 from ropewalk.testing.cluster.app_workload import AppWorkload
 from ropewalk.testing.cluster.fault_run import Shown, Typed, Workload

@@ -20,7 +20,7 @@ from ropewalk.app.database.transactions.transaction import Deferred
 from ropewalk.app.node.background import event_delivery, link_progress
 from ropewalk.app.node.spanning_queries import queries
 from ropewalk.errors import Bug, NotAccepted, RopewalkError
-from ropewalk.runtime.online_split import SPLITTER, SplitRequest
+from ropewalk.runtime.service.online_split import SPLITTER, SplitRequest
 from ropewalk.storage.memory import MemoryEngine, MemoryLog
 from tests.app.data_tools.link.rentals import Customer
 from tests.app.test_export import run

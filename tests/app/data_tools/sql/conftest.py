@@ -15,7 +15,7 @@ from ropewalk.app.data_tools.sql.mirror import SqlMirror
 from ropewalk.app.data_tools.sql.postgresql import open_postgresql
 from ropewalk.app.data_tools.sql.sqlite import open_sqlite
 from ropewalk.cli_toolkit.client import open_command_client
-from ropewalk.runtime.operations import BYTES
+from ropewalk.runtime.service.operations import BYTES
 from tests import patient_httpx as httpx
 from tests.app.test_export import run
 from tests.cli.running import running

@@ -8,7 +8,7 @@ import pytest
 
 from ropewalk.app.data_tools.sql.changes import ChangeReader
 from ropewalk.app.data_tools.sql.mirror import SqlMirror
-from ropewalk.runtime.backup import open_step_or_backup
+from ropewalk.runtime.backups.backup import open_step_or_backup
 from tests.app.data_tools.sql.billing import APP
 
 

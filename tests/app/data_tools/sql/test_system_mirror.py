@@ -12,7 +12,7 @@ from ropewalk import App, Service
 from ropewalk.app.data_tools.sql.changes import ChangeReader
 from ropewalk.app.data_tools.sql.system_mirror import SystemMirror
 from ropewalk.cli_toolkit.client import open_command_client
-from ropewalk.runtime.operations import BYTES
+from ropewalk.runtime.service.operations import BYTES
 from ropewalk.systems.payments.ledger.ledger import Ledger
 from ropewalk.systems.payments.machine import PaymentsMachine
 from ropewalk.systems.payments.routes.ledger import LEDGER_OPERATIONS

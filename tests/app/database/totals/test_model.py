@@ -22,10 +22,10 @@ from ropewalk.app.state_machine.splits.resharder import Resharder
 from ropewalk.app.state_machine.state import AppState
 from ropewalk.core.partitioning import count_of
 from ropewalk.errors import Rejected
-from ropewalk.runtime import repartition
-from ropewalk.runtime.backup import open_backup
-from ropewalk.runtime.online_split import SplitRequest
-from ropewalk.runtime.restore import restore
+from ropewalk.runtime.backups.backup import open_backup
+from ropewalk.runtime.backups.restore import restore
+from ropewalk.runtime.replicas import repartition
+from ropewalk.runtime.service.online_split import SplitRequest
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, seeded, virtual_loop
 from tests.app.database.totals.sales import CUSTOMERS, DAYS, STATES, Order, sales, summed

@@ -18,8 +18,8 @@ from ropewalk.app.node.optimistic.shared_memory import ChangeRing
 from ropewalk.app.node.optimistic.validation import ValidatingEvaluation
 from ropewalk.core.machine import Request
 from ropewalk.observability.metrics import APP_ATTEMPTS
-from ropewalk.runtime.node import open_nodes
-from ropewalk.runtime.worker import Worker
+from ropewalk.runtime.node.node import open_nodes
+from ropewalk.runtime.replicas.worker import Worker
 from ropewalk.storage.shared_memory import MemoryRpcTransport
 from ropewalk.storage.urls import open_engine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop

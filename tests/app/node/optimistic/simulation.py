@@ -23,9 +23,9 @@ from ropewalk.core.machine import Request
 from ropewalk.errors import Failed, OutcomeUnknown
 from ropewalk.net.resilience.admission import DEFAULT_PRIORITY
 from ropewalk.observability.metrics import APP_ATTEMPTS
-from ropewalk.runtime.dispatch import Dispatch
-from ropewalk.runtime.node import open_nodes
-from ropewalk.runtime.worker import Worker
+from ropewalk.runtime.calls.dispatch import Dispatch
+from ropewalk.runtime.node.node import open_nodes
+from ropewalk.runtime.replicas.worker import Worker
 from ropewalk.storage.shared_memory import MemoryRpcTransport
 from ropewalk.storage.urls import open_engine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop

@@ -13,7 +13,7 @@ from ropewalk.access import AccessFolder, open_guarded_nodes
 from ropewalk.app.node.router.node_server import serving_with_links
 from ropewalk.app.node.router.server import open_router
 from ropewalk.http.protocol.connections import ConnectionBounds
-from ropewalk.runtime.operations import Operation
+from ropewalk.runtime.service.operations import Operation
 from tests.http.test_connections import connected
 
 HERE = {"host": "127.0.0.1", "port": 0}

@@ -13,7 +13,7 @@ from ropewalk.app.database.transactions.queue import ENQUEUED
 from ropewalk.app.node.admin.table_views import timer_page
 from ropewalk.app.state_machine.followed_tables.messages import InvalidEntry, LinkedCall, RowUpsert
 from ropewalk.http.builtin_routes.dead_letter_routes import Retried, RetryAside, retry_aside
-from ropewalk.runtime.online_split import SPLITTER, SplitRequest
+from ropewalk.runtime.service.online_split import SPLITTER, SplitRequest
 from tests.app.state_machine.followed_tables.rentals import Relay, call, delete, linked, put, raw, rentals
 from tests.dead_letters import listed_aside
 from tests.waiting import until

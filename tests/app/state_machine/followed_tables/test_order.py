@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from ropewalk import App
-from ropewalk.runtime.online_split import SPLITTER, SplitRequest
+from ropewalk.runtime.service.online_split import SPLITTER, SplitRequest
 from tests.app.state_machine.followed_tables.rentals import call, linked
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 from ropewalk import open_engine
 from ropewalk.app.database.store.schema import RESTORE_ID
 from ropewalk.http.builtin_routes.dead_letter_routes import RetryAside, retry_aside
-from ropewalk.runtime.restore import read_backup, restore
+from ropewalk.runtime.backups.restore import read_backup, restore
 from tests import patient_httpx as httpx
 from tests.app.data_tools.sql.conftest import Target
 from tests.app.state_machine.followed_tables.kills import run_seed

@@ -23,8 +23,8 @@ from ropewalk.app.state_machine.execution.imports import IMPORT
 from ropewalk.app.state_machine.repairs.undo import list_repairs
 from ropewalk.core.machine import NO_ID
 from ropewalk.host.suspendable import wait_on_loop
-from ropewalk.runtime.repartition import split
-from ropewalk.runtime.restore import read_backup, restore
+from ropewalk.runtime.backups.restore import read_backup, restore
+from ropewalk.runtime.replicas.repartition import split
 from tests.app.state_machine.repairs.store import Invoice, play, store
 from tests.app.test_encoded import SEALED
 from tests.app.test_history import MARKER, files_with_marker

@@ -23,11 +23,11 @@ from ropewalk.app.state_machine.spanning_locks.lock_messages import Commit, deco
 from ropewalk.core.lsm.ordered_store import OrderedStore
 from ropewalk.errors import Bug, Failed, NotAccepted
 from ropewalk.host.tasks import background_tasks
+from ropewalk.runtime.calls.rpc_server import RpcServer
 from ropewalk.runtime.cluster import Placement
-from ropewalk.runtime.node import open_nodes
-from ropewalk.runtime.replica_set import ReplicaSet
-from ropewalk.runtime.rpc_server import RpcServer
-from ropewalk.runtime.worker import Worker
+from ropewalk.runtime.node.node import open_nodes
+from ropewalk.runtime.replicas.replica_set import ReplicaSet
+from ropewalk.runtime.replicas.worker import Worker
 from ropewalk.storage.memory import MemoryEngine, MemoryLog
 from ropewalk.storage.read_levels import ANY_STALENESS, STRONG, AtLeast
 from ropewalk.storage.shared_memory import MemoryRpcTransport, SharedMemory

@@ -10,7 +10,7 @@ from ropewalk.app.database.transactions.relays import relayed
 from ropewalk.coordination.workflows import Flow
 from ropewalk.core.machine import Message
 from ropewalk.errors import NotAccepted, RopewalkError
-from ropewalk.runtime.replica_set import ReplicaSet
+from ropewalk.runtime.replicas.replica_set import ReplicaSet
 from tests.app.state_machine.spanning_commands.test_commands import NAMES, until_unlocked
 
 app = App("relays")

@@ -26,9 +26,9 @@ from ropewalk.errors import NotAccepted
 from ropewalk.http.application import Edge
 from ropewalk.http.server import serving_application
 from ropewalk.runtime.cluster import Placement
-from ropewalk.runtime.node import Node, open_node
-from ropewalk.runtime.replica_set import ReplicaSet
-from ropewalk.runtime.topology import TopologyView
+from ropewalk.runtime.node.node import Node, open_node
+from ropewalk.runtime.replicas.replica_set import ReplicaSet
+from ropewalk.runtime.replicas.topology import TopologyView
 from ropewalk.storage.memory import MemoryEngine, MemoryLog
 from ropewalk.storage.shared_memory import MemoryRpcTransport, SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop

@@ -7,7 +7,7 @@ import pytest
 
 from ropewalk import App, Refuse, this_step
 from ropewalk.app.database.store.schema import QUEUE, QUEUE_KEYS
-from ropewalk.runtime.retention import keep_request_ids
+from ropewalk.runtime.service.retention import keep_request_ids
 from ropewalk.testing.simulation.concurrent_calls import run_concurrently
 from ropewalk.testing.verdict import Passed
 

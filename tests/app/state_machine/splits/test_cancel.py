@@ -8,9 +8,9 @@ import pytest
 from ropewalk import App
 from ropewalk.app.node.split_control.splitter import AppSplitter
 from ropewalk.errors import NotAccepted, Rejected
-from ropewalk.runtime.backup import open_backup
-from ropewalk.runtime.online_split import SplitRequest, SplitStatus
-from ropewalk.runtime.restore import restore
+from ropewalk.runtime.backups.backup import open_backup
+from ropewalk.runtime.backups.restore import restore
+from ropewalk.runtime.service.online_split import SplitRequest, SplitStatus
 from ropewalk.storage.memory import MemoryEngine
 from tests.app.state_machine.spanning_commands import club
 from tests.app.state_machine.spanning_commands.club import NAMES

@@ -6,10 +6,10 @@ import pytest
 
 from ropewalk.errors import NotAccepted
 from ropewalk.runtime.archive.archiver import Archiver
-from ropewalk.runtime.backup import open_backup, open_step
-from ropewalk.runtime.event_feeds import read_feeds
+from ropewalk.runtime.backups.backup import open_backup, open_step
+from ropewalk.runtime.backups.restore import restore
 from ropewalk.runtime.partition.calls import Bounds
-from ropewalk.runtime.restore import restore
+from ropewalk.runtime.service.event_feeds import read_feeds
 from ropewalk.storage.backup_format import positions_of
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual

@@ -23,9 +23,9 @@ from ropewalk.core.machine import NO_ID, Request
 from ropewalk.errors import Damaged, NotAccepted, OutcomeUnknown
 from ropewalk.runtime.archive.recovery import plan_recovery
 from ropewalk.runtime.archive.store import ArchiveStore
-from ropewalk.runtime.backup import Backup, open_backup, open_step
+from ropewalk.runtime.backups.backup import Backup, open_backup, open_step
+from ropewalk.runtime.backups.restore import restore
 from ropewalk.runtime.cluster.backup_sources import StoredPart
-from ropewalk.runtime.restore import restore
 from ropewalk.storage.buckets import FolderBucket
 from ropewalk.storage.memory import MemoryEngine
 from tests.app.state_machine.spanning_commands import club

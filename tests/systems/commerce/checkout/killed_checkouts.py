@@ -10,7 +10,7 @@ from typing import Any
 
 from ropewalk.coordination.sagas.client import sagas, wait_saga
 from ropewalk.http.application import edge_of
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from ropewalk.systems.commerce.service import commerce
 from tests import patient_httpx as httpx
 from tests.killed import Story, die_at_each_record

@@ -13,7 +13,7 @@ from ropewalk.core.effects import Publish, Replied, Send
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.core.refusals import Refused
 from ropewalk.http.companions import with_companions
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.systems.commerce.service import commerce_with
 from ropewalk.systems.commerce.stock import machine as stock_machine

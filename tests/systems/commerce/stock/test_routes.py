@@ -6,7 +6,7 @@ from http import HTTPStatus
 
 import pytest
 
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from ropewalk.systems.commerce.service import commerce
 from ropewalk.systems.commerce.stock.messages import Supply
 from tests import patient_httpx as httpx

@@ -18,7 +18,7 @@ from ropewalk.core.limits import EVENTS_READ_MAX
 from ropewalk.events.messages import ReceivedEvent
 from ropewalk.events.subscriptions import heard_all
 from ropewalk.http.clients.client import connect
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from ropewalk.systems.logistics.arrivals.estimates import Estimate, Made, Past, Point, estimate, learnt
 from ropewalk.systems.logistics.arrivals.machine import _drive, _forward, apply
 from ropewalk.systems.logistics.arrivals.state import Followed, Trip, Value

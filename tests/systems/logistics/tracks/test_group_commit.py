@@ -10,7 +10,7 @@ from ropewalk.core.chain import Position
 from ropewalk.core.codec import encode_value
 from ropewalk.core.machine import Request
 from ropewalk.errors import NotAccepted, OutcomeUnknown, RopewalkError
-from ropewalk.runtime.handles import Answers
+from ropewalk.runtime.service.handles import Answers
 from ropewalk.systems.logistics.tracks.group_commit import Together
 from ropewalk.systems.logistics.tracks.ingest import add_fixes
 from ropewalk.systems.logistics.tracks.messages import Added, Fix

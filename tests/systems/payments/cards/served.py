@@ -10,9 +10,9 @@ import msgspec
 from ropewalk import open_engine, open_node
 from ropewalk.core.machine import NO_ID, Request
 from ropewalk.core.partitioning import PartitionId
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.calls import Bounds
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.service.service import Service
 from ropewalk.systems.payments.banks.accounts import USD, Holder, account_id
 from ropewalk.systems.payments.banks.addresses import full_id
 from ropewalk.systems.payments.banks.messages import NewAccount, OpenAccounts, OpenInstitution

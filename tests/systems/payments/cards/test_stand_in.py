@@ -12,8 +12,8 @@ from ropewalk.core.machine import Message, Received, Request
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import OutcomeUnknown, Rejected
 from ropewalk.net.resilience.admission import Priority
-from ropewalk.runtime.handles import Answers
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.service.handles import Answers
 from ropewalk.systems.payments.cards import stand_in as standing_in
 from ropewalk.systems.payments.cards.client import connected_cards
 from ropewalk.systems.payments.cards.commands import (

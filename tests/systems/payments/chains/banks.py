@@ -4,7 +4,7 @@ import msgspec
 
 from ropewalk.coordination.sagas.messages import GetSaga, Start
 from ropewalk.core.partitioning import PartitionId
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.service.service import Service
 from ropewalk.systems.payments.banks.addresses import shard_of
 from ropewalk.systems.payments.chains.service import Chain, with_chains
 from ropewalk.systems.payments.ledger.commands import Operation, decode_reply, encode

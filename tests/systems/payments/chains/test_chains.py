@@ -12,7 +12,7 @@ from ropewalk.core.codec import encode_value
 from ropewalk.core.machine import NO_ID, Received, Request
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import Rejected
-from ropewalk.runtime.node import open_node
+from ropewalk.runtime.node.node import open_node
 from ropewalk.storage.memory import MemoryEngine, MemorySegmentStore
 from ropewalk.systems.payments.banks.accounts import Holder, account_id
 from ropewalk.systems.payments.chains.chains import Chains

@@ -8,7 +8,7 @@ from typing import Any, cast
 import msgspec
 
 from ropewalk.errors import OutcomeUnknown
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from ropewalk.systems.payments.ach.samples import ACCOUNTS
 from ropewalk.systems.payments.banks.views import AccountView
 from ropewalk.systems.payments.cards.client import CardClient, connected_cards

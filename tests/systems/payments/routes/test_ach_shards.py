@@ -8,7 +8,7 @@ import pytest
 
 from ropewalk.core.mailbox import Delivery
 from ropewalk.errors import NotAccepted
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from ropewalk.systems.payments.ach.builder import remittance
 from ropewalk.systems.payments.machine import PaymentsMachine
 from ropewalk.systems.payments.processing.limits import PART_BYTES_MAX, UPLOADS_MAX

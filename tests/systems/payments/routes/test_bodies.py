@@ -7,8 +7,8 @@ from typing import get_origin
 import pytest
 
 from ropewalk.coordination.locks.service import coordination
-from ropewalk.runtime.operations import JSON, Operation
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.service.operations import JSON, Operation
+from ropewalk.runtime.service.service import Service
 from ropewalk.systems.payments.service import payments
 from tests import patient_httpx as httpx
 from tests.runtime.served import client_of, problem

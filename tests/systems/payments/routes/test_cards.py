@@ -7,7 +7,7 @@ import msgspec
 from ropewalk import open_engine, open_node
 from ropewalk.host.tasks import open_tasks
 from ropewalk.http.application import Edge
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.service.service import Service
 from ropewalk.systems.payments.ach import samples
 from ropewalk.systems.payments.cards.tokens import card_number, new_key
 from ropewalk.systems.payments.machine import PaymentsMachine

@@ -7,8 +7,8 @@ from pathlib import Path
 import msgspec
 
 from ropewalk.core.machine import NO_ID, Request
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.node.node import Node
+from ropewalk.runtime.service.service import Service
 from ropewalk.systems.payments.ach import samples as ach
 from ropewalk.systems.payments.banks.messages import NewAccount, OpenAccounts, OpenInstitution
 from ropewalk.systems.payments.iso20022 import samples

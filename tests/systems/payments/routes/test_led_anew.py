@@ -7,7 +7,7 @@ import pytest
 from ropewalk import open_node
 from ropewalk.core.chain import Position
 from ropewalk.core.machine import NO_ID
-from ropewalk.runtime.handles import ServiceHandle
+from ropewalk.runtime.service.handles import ServiceHandle
 from ropewalk.storage.engine import Storage
 from ropewalk.storage.log import LogRecord
 from ropewalk.storage.memory import MemoryEngine, MemoryLog

@@ -20,12 +20,12 @@ from ropewalk.host.tasks import background_tasks
 from ropewalk.http import CallOptions
 from ropewalk.http.application import Edge
 from ropewalk.http.server import serving
-from ropewalk.runtime.handles import ReadAnswer
-from ropewalk.runtime.node import Node
-from ropewalk.runtime.operations import DEADLINE
+from ropewalk.runtime.calls.remote_partition import RemotePartition
+from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.local import lead
 from ropewalk.runtime.partition.writer import Identity
-from ropewalk.runtime.remote_partition import RemotePartition
+from ropewalk.runtime.service.handles import ReadAnswer
+from ropewalk.runtime.service.operations import DEADLINE
 from ropewalk.storage.engine import Storage
 from ropewalk.storage.memory import MemoryEngine, MemoryLog
 from ropewalk.storage.read_levels import STRONG, ReadLevel, Stale

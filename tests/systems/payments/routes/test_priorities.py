@@ -8,7 +8,7 @@ import pytest
 
 from ropewalk.core.machine import Request
 from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority
-from ropewalk.runtime.handles import Answers
+from ropewalk.runtime.service.handles import Answers
 from ropewalk.systems.payments.iso20022 import samples
 from ropewalk.systems.payments.service import payments
 from tests.runtime.served import client_of

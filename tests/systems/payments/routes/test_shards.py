@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from ropewalk.core.partitioning import PartitionId
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from ropewalk.systems.payments.banks.addresses import shard_of
 from ropewalk.systems.payments.service import payments_with
 from tests import patient_httpx as httpx

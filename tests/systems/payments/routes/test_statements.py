@@ -15,7 +15,7 @@ from ropewalk.core.codec import encode_value
 from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import NotAccepted
 from ropewalk.http import CallOptions
-from ropewalk.runtime.handles import ServiceHandle
+from ropewalk.runtime.service.handles import ServiceHandle
 from ropewalk.storage.read_levels import STRONG
 from ropewalk.systems.payments.banks.accounts import Holder, account_id
 from ropewalk.systems.payments.banks.limits import PAGE_MAX

@@ -7,7 +7,7 @@ from typing import Any
 
 from ropewalk.core.machine import NO_ID
 from ropewalk.core.partitioning import PartitionId
-from ropewalk.runtime.node import Node
+from ropewalk.runtime.node.node import Node
 from ropewalk.storage.memory import MemorySegmentStore
 from ropewalk.storage.read_levels import STRONG
 from ropewalk.systems.payments.ledger.commands import Operation, encode

@@ -1,0 +1,1 @@
+"""Online backups, and their restore into an empty engine."""

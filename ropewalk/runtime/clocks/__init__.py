@@ -1,0 +1,1 @@
+"""The clocks of a node, which guard against jumps of the system clock."""

@@ -1,0 +1,164 @@
+"""The production checklist: the settings and declarations of running nodes that `ropewalk check` reports.
+
+Each process judges its own engine, access control, archive and services. Any node collects the results of all.
+
+Promise:    a risk quotes no URL, path or credential. A node that gives no answer is a risk too.
+Checked by: tests/cli/test_check.py
+"""
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from ropewalk.host.liveness import has_liveness_check
+from ropewalk.runtime.cluster import Cluster
+from ropewalk.runtime.cluster.release_gate import RISKS_TOPIC
+from ropewalk.runtime.service.extensions import ExtensionKey
+from ropewalk.runtime.service.service import Service
+from ropewalk.storage.engine import Engine
+from ropewalk.storage.memory import MemoryEngine
+
+if TYPE_CHECKING:
+    from ropewalk.net.security.access_folder import AccessFolder
+
+_PUBLIC_ROLES: Final = frozenset({"guest", "monitor"})
+"""The roles that read nothing private, and change nothing."""
+
+
+class Risk(msgspec.Struct, frozen=True):
+    """A setting or declaration that is unsafe in production. `problem`, `danger` and `remedy` are whole sentences.
+
+    `id` names the check. `nodes` are those that have the problem; a check leaves it empty.
+    """
+
+    id: str
+    problem: str
+    danger: str
+    remedy: str
+    nodes: tuple[str, ...] = ()
+
+
+class Risks(msgspec.Struct, frozen=True):
+    """The risks that the nodes of a cluster have found, worst first, and the names of the `nodes` that answered."""
+
+    risks: Sequence[Risk]
+    nodes: Sequence[str]
+
+
+RISKS: Final = ExtensionKey[Callable[[], Iterable[Risk]]]("ropewalk.risks", default=tuple)
+"""A function that returns a service's own risks, for `ropewalk check`."""
+
+
+def report_risks(
+    cluster: Cluster, engine: Engine, access: "AccessFolder | None", services: Sequence[Service]
+) -> None:
+    """Have this process answer `collect_risks`."""
+
+    def answer(_: bytes) -> bytes:
+        risks = [
+            *_of_engine(cluster, engine),
+            *_of_access(access),
+            *_of_archive(cluster, engine),
+            *(risk for service in services for risk in RISKS.of(service)()),
+            *_of_process(engine),
+        ]
+        return msgspec.msgpack.encode(Risks(risks, [cluster.node_name]))
+
+    cluster.note(RISKS_TOPIC, answer)
+
+
+async def collect_risks(cluster: Cluster) -> Risks:
+    """Return the risks of all nodes. One that several nodes share is listed once."""
+    answers = [msgspec.msgpack.decode(each, type=Risks) for each in await cluster.notes(RISKS_TOPIC, b"")]
+    nodes_with: dict[Risk, set[str]] = defaultdict(set)
+    for answer in answers:
+        for risk in answer.risks:
+            nodes_with[risk].update(answer.nodes)
+    checked = {name for answer in answers for name in answer.nodes}
+    known = {each.name for each in await cluster.nodes()} | {each.name for each in cluster.silent}
+    if unchecked := known - checked:
+        risk = Risk(
+            "unchecked",
+            "Some nodes were not checked: they don't answer.",
+            "They may have any other problem.",
+            "Start them, and check again.",
+        )
+        nodes_with[risk] = unchecked
+    risks = [msgspec.structs.replace(risk, nodes=tuple(sorted(nodes))) for risk, nodes in nodes_with.items()]
+    return Risks(risks, sorted(checked))
+
+
+def _of_engine(cluster: Cluster, engine: Engine) -> Iterator[Risk]:
+    if isinstance(engine, MemoryEngine):
+        yield Risk(
+            "memory_engine",
+            "The data is only in memory.",
+            "A restart loses all of it.",
+            "Start with --engine sqlite:FOLDER on a local disk, or with PostgreSQL or NATS.",
+        )
+    if cluster.unverified:
+        yield Risk(
+            "unverified_engine",
+            "Ropewalk can't see whether the NATS servers flush each write to disk.",
+            "Without `sync_interval: always`, a power failure loses acknowledged writes.",
+            "Add each server's monitoring URL to the engine's URL, as `monitor=`, and make sure that it answers.",
+        )
+    for finding in cluster.hold.findings():
+        yield Risk(finding.kind, finding.problem, finding.reason, finding.action)
+
+
+def _of_access(access: "AccessFolder | None") -> Iterator[Risk]:
+    if access is None:
+        yield Risk(
+            "no_access",
+            "There is no access control.",
+            "Anybody who reaches the port can read and change all data.",
+            "Run `ropewalk access init`, and start with --access. In Python, pass `access=`.",
+        )
+        return
+    if roles := sorted(set(access.settings.anonymous) - _PUBLIC_ROLES):
+        yield Risk(
+            "anonymous_roles",
+            f"Callers without a credential have these roles: {', '.join(roles)}.",
+            "Anybody who reaches the port can do what those roles permit.",
+            "Remove them from `anonymous` in access.toml, and give each caller a key.",
+        )
+
+
+def _of_archive(cluster: Cluster, engine: Engine) -> Iterator[Risk]:
+    if not cluster.archive.has_archive:
+        yield Risk(
+            "no_archive",
+            "There is no archive.",
+            "A lost disk or a wrong deletion loses all writes since your last backup.",
+            "Start with --archive s3://BUCKET/PREFIX. In Python, pass `archive=`.",
+        )
+    elif _are_on_one_device(cluster.archive_folder, getattr(engine, "folder", None)):
+        yield Risk(
+            "local_archive",
+            "The archive is on the same file system as the node's data.",
+            "They are lost together.",
+            "Point --archive to s3://BUCKET/PREFIX, or to a folder of another machine.",
+        )
+
+
+def _are_on_one_device(first: Path | None, second: Path | None) -> bool:
+    try:
+        return first is not None and second is not None and first.stat().st_dev == second.stat().st_dev
+    except OSError:
+        # /health reports a folder that can't be used.
+        return False
+
+
+def _of_process(engine: Engine) -> Iterator[Risk]:
+    # A platform may freeze an idle ephemeral instance, which the liveness check would take for a hang.
+    if not has_liveness_check() and not getattr(engine, "is_ephemeral", False):
+        yield Risk(
+            "no_liveness_timeout",
+            "There is no liveness timeout.",
+            "If code blocks the node for good, the process stays up, and its supervisor doesn't restart it.",
+            "Start with --liveness-timeout 120. In Python, pass `liveness_timeout_s=120`.",
+        )

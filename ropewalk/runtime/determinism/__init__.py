@@ -1,0 +1,1 @@
+"""Checks that a service's code gives the same results in every process."""

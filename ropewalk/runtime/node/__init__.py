@@ -1,0 +1,1 @@
+"""A node: the process that runs a service's partitions and its companions."""

@@ -1,0 +1,1 @@
+"""The replicas that one process runs, and the number of their partitions."""
