@@ -9,8 +9,8 @@ from ropewalk import Service
 from ropewalk.core.chain import Position
 from ropewalk.core.partition import Partition
 from ropewalk.storage import SegmentStore, open_store
-from ropewalk.storage.snapshots import write_snapshot
-from ropewalk.storage.sqlite import SqliteEngine
+from ropewalk.storage.local.sqlite import SqliteEngine
+from ropewalk.storage.ports.snapshots import write_snapshot
 
 
 class Filling:

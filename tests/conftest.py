@@ -47,7 +47,7 @@ def caplog(caplog, monkeypatch):
 @pytest.fixture
 def no_event_period(monkeypatch):
     """Keep the events that leave memory only for known readers, as if their seven days were over."""
-    from ropewalk.storage import event_history
+    from ropewalk.storage.indexes import event_history
 
     monkeypatch.setattr(event_history, "DEFAULT_KEPT", event_history.UNTIL_READ)
 

@@ -25,9 +25,9 @@ from ropewalk.core.chain import Position
 from ropewalk.host.system import now_ns
 from ropewalk.runtime.node.node import Node, open_node
 from ropewalk.runtime.service.service import Service
-from ropewalk.storage.engine import Engine, Storage
-from ropewalk.storage.log import Log, LogRecord
-from ropewalk.storage.sqlite import SqliteEngine
+from ropewalk.storage.local.sqlite import SqliteEngine
+from ropewalk.storage.ports.engine import Engine, Storage
+from ropewalk.storage.ports.log import Log, LogRecord
 
 MOMENTS = ("before", "after")
 REPOSITORY = Path(__file__).parents[1]

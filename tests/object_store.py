@@ -10,7 +10,7 @@ from hashlib import sha256
 from shutil import which
 
 from ropewalk.host.ports import claim_ports
-from ropewalk.storage.buckets import open_bucket
+from ropewalk.storage.transfer.buckets import open_bucket
 from tests import patient_httpx as httpx
 from tests.programs import PATH
 

@@ -16,7 +16,7 @@ from ropewalk.core.keyed import KeyedMachine
 from ropewalk.core.machine import Request
 from ropewalk.core.mailbox import Delivery, Envelope, Note, Opening, Receipt
 from ropewalk.core.partition import Partition
-from ropewalk.storage.memory import MemorySegmentStore
+from ropewalk.storage.local.memory import MemorySegmentStore
 from ropewalk.systems.payments.banks.messages import NewAccount, OpenAccounts, OpenInstitution, OpenOriginator
 from ropewalk.systems.payments.ledger.layout import ACCOUNT, TRANSFER, TransferFlags, rows_of
 from ropewalk.systems.payments.ledger.ledger import Ledger

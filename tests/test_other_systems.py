@@ -15,7 +15,7 @@ import pytest
 from ropewalk.cli_toolkit.atomic_write import atomic_write_to
 from ropewalk.exports import lazy_exports
 from ropewalk.host.folders import sync_path, write_private
-from ropewalk.storage.files import exchange, write_durably
+from ropewalk.storage.local.files import exchange, write_durably
 
 F_FULLFSYNC = 51
 

@@ -72,4 +72,7 @@ def test_importing_the_packages_loads_no_dependency() -> None:
 
 def test_an_exported_module_can_be_the_first_import() -> None:
     program = "from ropewalk.storage import audit_journal; print(audit_journal.__name__)"
-    assert subprocess.check_output([sys.executable, "-c", program], text=True) == "ropewalk.storage.audit_journal\n"
+    assert (
+        subprocess.check_output([sys.executable, "-c", program], text=True)
+        == "ropewalk.storage.indexes.audit_journal\n"
+    )

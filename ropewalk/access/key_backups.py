@@ -19,8 +19,8 @@ from ropewalk.errors import Rejected
 from ropewalk.host.retry_loops import retry
 from ropewalk.http.companions import ask_as
 from ropewalk.runtime.node.system_services import open_system_service
-from ropewalk.storage.backup_format import Head
-from ropewalk.storage.engine import Engine
+from ropewalk.storage.ports.engine import Engine
+from ropewalk.storage.transfer.backup_format import Head
 
 _RESTORED_AT_ONCE: Final = 100
 

@@ -28,7 +28,7 @@ from ropewalk.http.authorization import access_unknown
 from ropewalk.http.companions import ask_as
 from ropewalk.runtime.service.handles import ServiceHandle
 from ropewalk.runtime.service.service import Service
-from ropewalk.storage.read_levels import STRONG, AtLeast, ReadLevel, Stale
+from ropewalk.storage.ports.read_levels import STRONG, AtLeast, ReadLevel, Stale
 
 LOG = logging.getLogger("ropewalk")
 

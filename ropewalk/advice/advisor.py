@@ -717,7 +717,7 @@ def assumptions(workload: Workload) -> Iterator[tuple[str, str]]:
 class Level(NamedTuple):
     """A consistency level, with the anomalies that it prevents and allows.
 
-    `read` names a class in `ropewalk.storage.read_levels`, and `code` is an example read at this level.
+    `read` names a class in `ropewalk.storage.ports.read_levels`, and `code` is an example read at this level.
     """
 
     never: str

@@ -43,7 +43,7 @@ from ropewalk.http.requests import header
 from ropewalk.net.security.local_key import LOCAL_KEY_HEADER, own_key
 from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.service.guard import Guard
-from ropewalk.storage.read_levels import ANY_STALENESS, STRONG, Stale
+from ropewalk.storage.ports.read_levels import ANY_STALENESS, STRONG, Stale
 
 LINK_PARAMETER: Final = "local-key"
 

@@ -56,7 +56,7 @@ from ropewalk.http.endpoints import CallOptions
 from ropewalk.http.problems import Problem, bad_request, not_found
 from ropewalk.runtime.cluster import Cluster
 from ropewalk.runtime.node.node import Node
-from ropewalk.storage.read_levels import ANY_STALENESS, AtLeast
+from ropewalk.storage.ports.read_levels import ANY_STALENESS, AtLeast
 
 _LATEST: Final = 200
 _KEY_CHARS: Final = 64

@@ -74,7 +74,7 @@ from ropewalk.http.public_urls import MOUNTED, public_url_of
 from ropewalk.http.requests import body_of, has_media_type, header, is_closing, json_response
 from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.service.operations import JSON, Operation
-from ropewalk.storage.engine import Engine
+from ropewalk.storage.ports.engine import Engine
 
 LOG = logging.getLogger("ropewalk")
 

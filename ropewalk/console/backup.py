@@ -15,8 +15,8 @@ from ropewalk.host.retry_loops import retry
 from ropewalk.http.companions import ask_as
 from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.node.system_services import open_system_service
-from ropewalk.storage.backup_format import Head
-from ropewalk.storage.engine import Engine
+from ropewalk.storage.ports.engine import Engine
+from ropewalk.storage.transfer.backup_format import Head
 
 _PAGE: Final = 100
 """The number of actions in one response or command, which keeps it far below their size limits."""

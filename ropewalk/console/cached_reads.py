@@ -25,7 +25,7 @@ from ropewalk.runtime.calls.placed_partition import replica_of
 from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.service.panels import Panel, Show
 from ropewalk.runtime.service.scatter_gather import ask_each
-from ropewalk.storage.read_levels import ANY_STALENESS
+from ropewalk.storage.ports.read_levels import ANY_STALENESS
 
 R = TypeVar("R")
 

@@ -38,7 +38,7 @@ from ropewalk.runtime.calls.inspections import Inspection
 from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.service.scatter_gather import ask_each
-from ropewalk.storage.read_levels import ANY_STALENESS
+from ropewalk.storage.ports.read_levels import ANY_STALENESS
 
 LONG_TIMES: Final = 10
 LONG_LEAST_S: Final = 60

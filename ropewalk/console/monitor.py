@@ -33,7 +33,7 @@ from ropewalk.runtime.cluster import Cluster
 from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.service.handles import PartitionHandle
-from ropewalk.storage.read_levels import ANY_STALENESS, STRONG
+from ropewalk.storage.ports.read_levels import ANY_STALENESS, STRONG
 
 LOG = logging.getLogger("ropewalk")
 

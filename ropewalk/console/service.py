@@ -18,7 +18,7 @@ from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.node.system_services import open_system_service
 from ropewalk.runtime.replicas.worker import Worker
 from ropewalk.runtime.service.service import Service
-from ropewalk.storage.engine import Engine
+from ropewalk.storage.ports.engine import Engine
 
 LOG = logging.getLogger("ropewalk")
 

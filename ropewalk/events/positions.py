@@ -21,7 +21,7 @@ from ropewalk.runtime.calls.inspections import Inspection
 from ropewalk.runtime.calls.ordered_delivery import deliver_in_order
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.service.handles import PartitionHandle
-from ropewalk.storage.read_levels import STRONG
+from ropewalk.storage.ports.read_levels import STRONG
 
 MarkKey = tuple[str, ...]
 Marks = Mapping[MarkKey, int]

@@ -33,7 +33,7 @@ from ropewalk.runtime.clocks.guarded_clock import guarded
 from ropewalk.runtime.clocks.monotonic_clock import SteadyClock
 from ropewalk.runtime.service.event_feeds import discover_partitions, for_each_partition, predecessors_of, read_feeds
 from ropewalk.runtime.service.handles import FeedPage, PartitionHandle, ServiceHandle
-from ropewalk.storage.read_levels import Stale
+from ropewalk.storage.ports.read_levels import Stale
 from ropewalk.storage.views.port import Generation, Present, Tables, View
 from ropewalk.storage.views.tables import MemoryTables
 

@@ -61,7 +61,7 @@ from ropewalk.runtime.service.operations import (
     Operation,
     Parameter,
 )
-from ropewalk.storage.read_levels import STRONG, ReadLevel
+from ropewalk.storage.ports.read_levels import STRONG, ReadLevel
 
 B = TypeVar("B", bound=msgspec.Struct)
 A = TypeVar("A")

@@ -31,7 +31,7 @@ from ropewalk.http.problems import Problem, bad_request
 from ropewalk.http.responses import whole_response
 from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority
 from ropewalk.runtime.service.operations import DEADLINE, IDEMPOTENCY_KEY, JSON, PRIORITY, TOKEN
-from ropewalk.storage.read_levels import STRONG, AtLeast, ReadLevel, Stale
+from ropewalk.storage.ports.read_levels import STRONG, AtLeast, ReadLevel, Stale
 
 T = TypeVar("T")
 

@@ -21,10 +21,10 @@ from ropewalk.extras import NATS, POSTGRESQL, install_command
 from ropewalk.net.urls import without_password
 from ropewalk.plugins import ENGINES_GROUP, entry_points, load
 from ropewalk.storage import nats, postgresql
-from ropewalk.storage.engine import Engine
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.local.sqlite import SqliteEngine
+from ropewalk.storage.ports.engine import Engine
 from ropewalk.storage.postgresql.instances import INSTANCE_OPTION, instance_folder, is_ephemeral
-from ropewalk.storage.sqlite import SqliteEngine
 
 _FOLDERS: Final = {"nats": nats.FOLDER, "postgresql": postgresql.FOLDER, "postgres": postgresql.FOLDER}
 """The default local folder of a node, for each engine scheme that several nodes can share."""

@@ -12,7 +12,7 @@ import msgspec
 from ropewalk.core.codec import encode_value
 from ropewalk.core.machine import Batch, Machine, Received, Request
 from ropewalk.core.partitioning import PartitionId
-from ropewalk.storage.segment_store import SegmentStore
+from ropewalk.storage.ports.segment_store import SegmentStore
 
 
 class Oracle(Protocol):

@@ -8,7 +8,7 @@ from pathlib import Path
 from ropewalk import Service, open_engine
 from ropewalk.access import create_access_folders, open_guarded_nodes
 from ropewalk.http import serving
-from ropewalk.storage.engine import Engine
+from ropewalk.storage.ports.engine import Engine
 from tests import patient_httpx as httpx
 from tests.cli.running import running as running_command
 

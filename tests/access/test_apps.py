@@ -14,7 +14,7 @@ from ropewalk.app import AppUsageError
 from ropewalk.errors import Rejected
 from ropewalk.http.cors import ORIGINS
 from ropewalk.runtime import extend
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.shared_memory import SharedMemory
 from tests import patient_httpx as httpx
 from tests.access.secured import access_folder, bearer, problem, secured
 

@@ -15,7 +15,7 @@ from ropewalk.access.key_store import CreateKey, FindKey, Grant, KeyHash, Revoke
 from ropewalk.cli.data.restore import restore
 from ropewalk.errors import Rejected
 from ropewalk.runtime.backups.backup import open_backup
-from ropewalk.storage.backup_format import Head
+from ropewalk.storage.transfer.backup_format import Head
 from tests import waiting
 from tests.access.issuer import open_issuer
 from tests.access.secured import access_folder, secured

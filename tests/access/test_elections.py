@@ -12,7 +12,7 @@ from ropewalk.access.limits import CONFIRMED_FOR_S, ELECTION_S
 from ropewalk.errors import NotAccepted
 from ropewalk.http.application import edge_of
 from ropewalk.http.authorization import WITHHELD
-from ropewalk.storage.read_levels import AtLeast
+from ropewalk.storage.ports.read_levels import AtLeast
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests import patient_httpx as httpx
 from tests.access.secured import Secured, access_folder, problem, secured

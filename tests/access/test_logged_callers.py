@@ -23,8 +23,8 @@ from ropewalk.errors import Rejected
 from ropewalk.http import Router, operations_of
 from ropewalk.runtime.calls.leader_protocol import Ping, Submit
 from ropewalk.runtime.calls.remote_partition import RemotePartition
-from ropewalk.storage.memory import MemorySegmentStore
-from ropewalk.storage.shared_memory import MemoryRpcTransport, SharedMemory
+from ropewalk.storage.local.memory import MemorySegmentStore
+from ropewalk.storage.local.shared_memory import MemoryRpcTransport, SharedMemory
 from tests.access.secured import secured
 from tests.runtime.served import client_of
 from tests.stored import records_in

@@ -8,7 +8,7 @@ import pytest
 from ropewalk import open_node
 from ropewalk.host.ports import claim_ports
 from ropewalk.replication.caches.group import Group
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from tests.runtime.town import town
 
 

@@ -21,9 +21,9 @@ from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.events import ReceivedEvent, following
 from ropewalk.runtime import AFTER_PURGE, BEFORE_PURGE, extend, open_nodes
 from ropewalk.runtime.backups.backup import open_backup
-from ropewalk.storage import event_history
-from ropewalk.storage.event_history import EventsKept
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.indexes import event_history
+from ropewalk.storage.indexes.event_history import EventsKept
+from ropewalk.storage.local.shared_memory import SharedMemory
 from tests import patient_httpx as httpx
 from tests.access.secured import access_folder, bearer, problem, running, secured, trusting
 from tests.storage.nats.conftest import one_server  # noqa: F401

@@ -8,8 +8,8 @@ from ropewalk.cli.data.purge import _described
 from ropewalk.coordination.jobs.client import submit
 from ropewalk.coordination.jobs.messages import CancelJobs
 from ropewalk.coordination.transactions.client import transact
-from ropewalk.storage.memory import MemoryEngine
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.workloads.transactions import Move, bank
 from ropewalk.testing.workloads.travel_services import travel
 from tests.access.secured import secured

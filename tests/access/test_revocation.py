@@ -11,7 +11,7 @@ from ropewalk.access.key_directory import KeyDirectory
 from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.http.requests import DEADLINE
 from ropewalk.runtime.service.operations import Operation
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.access.secured import access_folder, problem, secured
 from tests.runtime.served import counters, with_operations

@@ -16,7 +16,7 @@ from ropewalk.advice.rules import Case
 from ropewalk.advice.sensitivity import changed
 from ropewalk.advice.workload import NUMBERS
 from ropewalk.advice.workload_file import workload_of
-from ropewalk.storage import read_levels
+from ropewalk.storage.ports import read_levels
 from tests.advice.workloads import answers, workload
 
 STRONG = {"name": "pay", "checks": True}

@@ -7,7 +7,7 @@ import pytest
 
 from ropewalk import App
 from ropewalk.app.callables.calls.event_handlers import AnnouncedHandler, handler_contracts
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.runtime.partition.test_leader import seconds_pass
 from tests.waiting import until

@@ -16,7 +16,7 @@ from ropewalk.coordination.workflows import client as runs
 from ropewalk.errors import NotAccepted
 from ropewalk.http.builtin_routes.health import health_of
 from ropewalk.runtime.service.extensions import LEADER_TASK, extend
-from ropewalk.storage.memory import MemoryEngine, MemoryLog
+from ropewalk.storage.local.memory import MemoryEngine, MemoryLog
 from ropewalk.testing.virtual_time import virtual_loop
 from ropewalk.testing.workloads.travel_services import Close, Stock, Trip, travel
 from tests.runtime.served import counters

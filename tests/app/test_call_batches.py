@@ -19,7 +19,7 @@ from ropewalk.http.problems import problem_response
 from ropewalk.http.responses import AT_ONCE
 from ropewalk.http.server import serving_application
 from ropewalk.runtime.node.node import open_node
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.shared_memory import SharedMemory
 from tests import patient_httpx as httpx
 from tests.access.secured import secured
 from tests.access.test_apps import credits

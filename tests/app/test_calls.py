@@ -9,7 +9,7 @@ import pytest
 from ropewalk import Refuse, open_node
 from ropewalk.app.node.local_backend import EmbeddedBackend
 from ropewalk.errors import Failed, Rejected, RopewalkError
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual
 from tests.app.bank import KINDS, bank
 from tests.waiting import Wait

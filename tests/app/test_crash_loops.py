@@ -11,7 +11,7 @@ from ropewalk.app.errors import AppUsageError
 from ropewalk.errors import Bug
 from ropewalk.runtime.partition.local import lead
 from ropewalk.runtime.partition.writer import Identity
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.runtime.partition.test_leader import seconds_pass
 

@@ -16,8 +16,8 @@ from ropewalk.http.companions import ask_as
 from ropewalk.runtime.calls.rpc_server import INSPECTIONS
 from ropewalk.runtime.partition.calls import Bounds
 from ropewalk.runtime.replicas.replica_set import ReplicaSet
-from ropewalk.storage.memory import MemoryEngine
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.runtime.partition.test_leader import seconds_pass
 from tests.waiting import until

@@ -15,7 +15,7 @@ from ropewalk.app import Migration
 from ropewalk.app.node.local_backend import EmbeddedBackend
 from ropewalk.app.state_machine.deploys import deploy_checks, migrations
 from ropewalk.errors import NotAccepted, Rejected
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.app.bank import KINDS, row_type
 from tests.runtime.partition.test_leader import seconds_pass

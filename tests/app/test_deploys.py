@@ -27,7 +27,7 @@ from ropewalk.app.state_machine.deploys import migrations
 from ropewalk.cli.background.workflows import misfit
 from ropewalk.coordination.workflows.client import journal_page
 from ropewalk.errors import NotAccepted, Rejected
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
 from tests.runtime.partition.test_leader import seconds_pass
 

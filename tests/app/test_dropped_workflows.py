@@ -11,7 +11,7 @@ from ropewalk.app.node.preflight.replays import replay_findings
 from ropewalk.coordination.workflows import client
 from ropewalk.coordination.workflows.state import State, What
 from ropewalk.errors import Rejected
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.app.node.effects.journals import operate
 from tests.runtime.test_replicas import passed

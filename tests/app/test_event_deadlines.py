@@ -8,7 +8,7 @@ from ropewalk import App, Flow
 from ropewalk.app.node.background.event_delivery import _AppSubscription
 from ropewalk.errors import NotAccepted
 from ropewalk.runtime.replicas.replica_set import ReplicaSet
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
 from tests.app.test_deadlines import started
 from tests.runtime.partition.test_leader import seconds_pass

@@ -10,7 +10,7 @@ import pytest
 from ropewalk import App
 from ropewalk.core.limits import EVENTS_BYTES_KEPT
 from ropewalk.errors import Rejected
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.app.database.evolution.unstamped import without_stamps
 from tests.app.test_deploys import AB, BA, by_name, times_100

@@ -18,7 +18,7 @@ from ropewalk.observability.exception_log import PER_GROUP_MAX
 from ropewalk.observability.function_meters import FunctionMeters
 from ropewalk.observability.metrics import REGISTRY
 from ropewalk.observability.tracebacks import capture
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.cli.running import ROOT
 from tests.runtime.test_monotonic_clock import passed

@@ -29,8 +29,8 @@ from ropewalk.http.server import serving_application
 from ropewalk.net.resilience.admission import Priority
 from ropewalk.net.resilience.limits import BREAKER_CALLS_LEAST
 from ropewalk.observability.traces import TRACER
-from ropewalk.storage.read_levels import AtLeast, Stale
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.shared_memory import SharedMemory
+from ropewalk.storage.ports.read_levels import AtLeast, Stale
 from tests.access.secured import access_folder, secured
 from tests.access.test_apps import credits
 from tests.app.test_call_batches import Watched

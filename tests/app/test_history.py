@@ -27,7 +27,7 @@ from ropewalk.app.node.local_backend import EmbeddedBackend
 from ropewalk.core.callers import Caller
 from ropewalk.errors import Rejected
 from ropewalk.runtime.replicas.repartition import split
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual
 from tests.access.test_purge import MARKER, backup_of, files_with_marker
 from tests.app.bank import KINDS, row_type

@@ -14,7 +14,7 @@ from ropewalk import App
 from ropewalk.app import Version
 from ropewalk.app.database.store.keys import encode_key
 from ropewalk.app.database.store.version_store import StoredVersion, decode_version
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from tests.access.test_purge import MARKER, files_with_marker
 from tests.app.bank import row_type
 from tests.app.test_deploys import machine_of, version

@@ -10,7 +10,7 @@ from ropewalk.coordination.workflows import client, incidents
 from ropewalk.coordination.workflows.limits import INCIDENTS_MAX
 from ropewalk.errors import Rejected
 from ropewalk.http.builtin_routes.dead_letter_routes import RetryAside, retry_aside
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.app.node.effects.journals import discard_incidents
 from tests.waiting import until

@@ -21,7 +21,7 @@ from ropewalk.coordination.workflows.state import BEGUN_DIRECTLY, HAS_UNDO, Entr
 from ropewalk.core.codec import encode_value
 from ropewalk.errors import Failed, OutcomeUnknown
 from ropewalk.runtime.node.node import Node
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.effects.machines import pause
 from tests.waiting import until

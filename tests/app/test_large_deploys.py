@@ -24,7 +24,7 @@ from ropewalk.app.state_machine.deploys import deploy_checks, migrations, progre
 from ropewalk.app.state_machine.deploys.throttle import PassThrottle
 from ropewalk.errors import Rejected
 from ropewalk.observability.function_meters import FunctionMeters
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from tests.app.database.evolution.test_convert import converting
 from tests.app.database.evolution.test_matrix import data
 from tests.app.database.evolution.test_migrations import migrating

@@ -20,7 +20,7 @@ from ropewalk.app.node.live import feed
 from ropewalk.app.node.local_backend import EmbeddedBackend
 from ropewalk.errors import Failed
 from ropewalk.runtime.calls.rpc_server import INSPECTIONS
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual
 from tests.app.bank import bank
 from tests.runtime.partition.test_leader import seconds_pass

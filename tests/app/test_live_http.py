@@ -18,7 +18,7 @@ from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.host.ports import claim_ports
 from ropewalk.http import serving
 from ropewalk.http.application import Edge
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.shared_memory import SharedMemory
 from tests import patient_httpx as httpx
 from tests.access.secured import access_folder, bearer, problem, secured
 from tests.access.test_apps import credits

@@ -20,7 +20,7 @@ from ropewalk.app.database.limits import LONG_QUERIES_MAX
 from ropewalk.app.database.store import read_snapshots
 from ropewalk.errors import Failed, NotAccepted
 from ropewalk.host.tasks import background_tasks
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.app.state_machine.spanning_commands.test_queries import LAYOUTS, running
 from tests.app.state_machine.spanning_commands.test_rerouting import split

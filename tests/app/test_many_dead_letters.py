@@ -15,8 +15,8 @@ from ropewalk.http.builtin_routes.dead_letter_routes import Retried, RetryAside,
 from ropewalk.runtime.backups.backup import open_backup
 from ropewalk.runtime.partition import purge
 from ropewalk.runtime.replicas.repartition import split
-from ropewalk.storage.memory import MemoryEngine
-from ropewalk.storage.sqlite import open_folder
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.local.sqlite import open_folder
 from tests import patient_httpx as httpx
 from tests.dead_letters import listed_aside
 from tests.runtime.test_absent_replicas import with_empty_node

@@ -9,7 +9,7 @@ import pytest
 from ropewalk import App, open_node
 from ropewalk.app.node.local_backend import EmbeddedBackend
 from ropewalk.errors import Rejected
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual
 from tests.app.bank import KINDS, row_type
 from tests.runtime.partition.test_leader import seconds_pass

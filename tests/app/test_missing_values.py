@@ -24,7 +24,7 @@ from ropewalk.app.state_machine.deploys import migrations
 from ropewalk.core.machine import IncompatibleCode
 from ropewalk.errors import Rejected
 from ropewalk.runtime.backups.restore import read_backup, restore
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
 from tests.app.state_machine.repairs.store import administer
 from tests.app.state_machine.spanning_commands import test_deploys as rolling

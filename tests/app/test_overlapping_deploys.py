@@ -27,7 +27,7 @@ from ropewalk.runtime.cluster.rollout import RESUME_AFTER_S
 from ropewalk.runtime.node.node import open_node
 from ropewalk.runtime.service.extensions import extend
 from ropewalk.runtime.service.service import Companion
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.runtime.partition.test_leader import seconds_pass
 

@@ -11,7 +11,7 @@ import pytest
 from ropewalk import App, Flow
 from ropewalk.errors import Rejected
 from ropewalk.runtime.backups.backup import open_backup
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
 from tests.app.test_event_deploys import connected, run_both
 from tests.app.test_export import run

@@ -12,7 +12,7 @@ from ropewalk.app.errors import AppUsageError
 from ropewalk.app.node.background.job_service import kinds_of
 from ropewalk.coordination.jobs import running_jobs
 from ropewalk.errors import Failed
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.app.node.effects.journals import virtual_node
 from tests.effects.machines import pause

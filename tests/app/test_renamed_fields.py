@@ -19,7 +19,7 @@ from ropewalk.coordination.workflows.client import retry
 from ropewalk.coordination.workflows.replay import WorkflowUsageError
 from ropewalk.errors import Failed, Rejected
 from ropewalk.http.builtin_routes.dead_letter_routes import RetryAside, retry_aside
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
 from tests.app.test_deploys import taking
 from tests.app.test_type_stamps import deploy_unchecked, returning

@@ -29,7 +29,7 @@ from ropewalk.console.discovery import Sources
 from ropewalk.errors import Rejected
 from ropewalk.runtime.backups.backup import open_backup
 from ropewalk.runtime.backups.restore import read_backup, restore
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.app.state_machine.repairs.store import administer
 from tests.app.state_machine.spanning_commands import test_deploys as rolling

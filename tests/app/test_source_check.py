@@ -8,7 +8,7 @@ from ropewalk import App
 from ropewalk.core.mailbox import Delivery
 from ropewalk.errors import Rejected
 from ropewalk.http.server import serving
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.systems.logistics.service import logistics
 from ropewalk.systems.payments.service import payments
 from tests.access.secured import secured

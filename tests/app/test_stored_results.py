@@ -12,7 +12,7 @@ from pydantic import Field, PlainSerializer, create_model
 from ropewalk import App, Flow, Refuse
 from ropewalk.app import Encoded
 from ropewalk.app.database.evolution.stamps import Declared
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from tests import patient_httpx as httpx
 from tests.app.test_deploys import times_100
 from tests.app.test_type_stamps import FEE, RENAMED_FEE, STATE, SWAPPED, answering

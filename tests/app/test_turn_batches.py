@@ -18,8 +18,8 @@ from ropewalk.host.tasks import open_tasks
 from ropewalk.runtime.calls.dispatch import Dispatch
 from ropewalk.runtime.calls.read_dispatch import ReadDispatch
 from ropewalk.runtime.node.shared_node import open_shared_node
-from ropewalk.storage.read_levels import AtLeast, Stale
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.shared_memory import SharedMemory
+from ropewalk.storage.ports.read_levels import AtLeast, Stale
 from ropewalk.testing.virtual_time import run_virtual
 from tests.spans import collected
 

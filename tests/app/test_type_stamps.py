@@ -18,7 +18,7 @@ from ropewalk.app.node.preflight import jobs
 from ropewalk.app.state_machine.deploys import deploy_checks
 from ropewalk.errors import Failed, Rejected
 from ropewalk.host.ports import claim_ports
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
 from tests import patient_httpx as httpx
 from tests.app.test_deploys import AB, BA, by_name, taking, times_100, version

@@ -5,7 +5,7 @@ import pytest
 from examples.first_service import seats
 from ropewalk import App, Flow, Refuse, open_node, this_step
 from ropewalk.coordination.workflows import activation, client, with_workflows
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
 from tests.runtime.partition.test_leader import seconds_pass
 

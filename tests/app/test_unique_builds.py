@@ -9,7 +9,7 @@ from ropewalk import Refuse
 from ropewalk.app.database.store.schema import decode_schema, prefix_of
 from ropewalk.app.state_machine.deploys import migrations
 from ropewalk.errors import NotAccepted
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
 from tests.app.state_machine.spanning_commands.test_deploys import release
 from tests.app.test_deploys import version

@@ -22,7 +22,7 @@ from ropewalk.core.machine import NO_ID, AttributedRequest, Request
 from ropewalk.core.mailbox import Callers
 from ropewalk.http.endpoints import operations_of
 from ropewalk.http.router import Router
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from tests.access.secured import access_folder, secured
 from tests.app.database.evolution.test_interrupted_steps import OF_COMMAND, billing
 from tests.runtime.served import Add, counters, with_operations

@@ -18,7 +18,7 @@ from ropewalk.cli.background.workflows import misfit
 from ropewalk.cli.main import main as command_line
 from ropewalk.coordination.workflows.client import cancel, journal_page, retry, wait_workflow
 from ropewalk.coordination.workflows.state import State
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
 from tests.app.database.evolution.unstamped import without_stamps
 from tests.cli.running import running

@@ -10,7 +10,7 @@ from pydantic import BaseModel, Field, computed_field, field_serializer
 
 from ropewalk.app import App, AppUsageError, Page
 from ropewalk.app.node.serving.schemas import FIELD_NAMES
-from ropewalk.storage.read_levels import AtLeast
+from ropewalk.storage.ports.read_levels import AtLeast
 from tests.app.bank import KINDS, bank
 from tests.local_key import AS_OPERATOR
 

@@ -8,7 +8,7 @@ from ropewalk import App, Flow
 from ropewalk.cli.main import main
 from ropewalk.cli_toolkit.app_option import target_options
 from ropewalk.host.ports import claim_ports
-from ropewalk.storage.read_levels import AtLeast
+from ropewalk.storage.ports.read_levels import AtLeast
 from tests.cli.running import running
 
 first, second = App("first"), App("second", webhooks=True)

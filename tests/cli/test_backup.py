@@ -8,7 +8,7 @@ import pytest
 from click.testing import CliRunner
 
 from ropewalk.cli.main import main
-from ropewalk.storage.backup_format import MAGIC
+from ropewalk.storage.transfer.backup_format import MAGIC
 from tests import patient_httpx as httpx
 from tests.cli.answering import serving
 from tests.cli.running import asked, ropewalk, running

@@ -8,7 +8,7 @@ import pytest
 
 from ropewalk import open_node
 from ropewalk.http import application, serving
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.systems.commerce.service import commerce
 from tests import patient_httpx as httpx
 from tests.access.secured import access_folder, secured

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from ropewalk.storage.files import FolderLock
-from ropewalk.storage.run_folders import run_folder
+from ropewalk.storage.local.files import FolderLock
+from ropewalk.storage.local.run_folders import run_folder
 
 
 def folder(place: Path, *, has_lock: bool = True, is_old: bool = True) -> Path:

@@ -22,7 +22,7 @@ from ropewalk.cli.launch.serve import serve
 from ropewalk.cli.launch.supervisor import Running, keep_running
 from ropewalk.cli.launch.up import up
 from ropewalk.cli.main import main
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from tests.cli.running import ROOT
 from tests.ports import consecutive_ports
 from tests.runtime.test_backup import back_up
@@ -166,7 +166,7 @@ def test_each_node_is_started_with_the_options_of_the_command() -> None:
 def test_local_nodes_divide_only_the_default_cache_budget(
     given: list[str], variable: str, expected: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ropewalk.storage.cache_budget.memory_bytes_max", lambda: 4 * 10**9)
+    monkeypatch.setattr("ropewalk.storage.ports.cache_budget.memory_bytes_max", lambda: 4 * 10**9)
     monkeypatch.setenv("ROPEWALK_CACHE_MB", variable)
     with serve.make_context("serve", [SERVICE, *given]) as context:
         words = local_node_words(context, 5)(0)

@@ -22,7 +22,7 @@ from ropewalk.cli.data.online_split import _alternatives
 from ropewalk.host.ports import claim_ports
 from ropewalk.http import serving
 from ropewalk.runtime.cluster import headroom
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.shared_memory import SharedMemory
 from tests import patient_httpx as httpx
 from tests.access.secured import secured
 from tests.cli import tenants

@@ -10,8 +10,8 @@ from ropewalk import Service
 from ropewalk.console.application import Console, console_on
 from ropewalk.http.server import serving
 from ropewalk.runtime.node.node import Node, open_nodes
-from ropewalk.storage.engine import Engine
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.ports.engine import Engine
 from tests import patient_httpx as httpx
 from tests.waiting import Wait
 

@@ -11,7 +11,7 @@ from ropewalk.app.node.background.worker_reports import reporting_to
 from ropewalk.coordination.jobs.worker import running_jobs
 from ropewalk.core.callers import Caller
 from ropewalk.errors import Failed
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.shared_memory import SharedMemory
 from tests.app.test_exceptions import faulty_app
 from tests.console.consoles import consoled
 

@@ -11,8 +11,8 @@ from ropewalk.console.backup import export_console, restore_console
 from ropewalk.console.messages import GetVisitor, Invite, ListActions, ListUsers, Refused, Role, SignIn
 from ropewalk.console.service import open_own
 from ropewalk.runtime.backups.backup import open_backup
-from ropewalk.storage.backup_format import Head
-from ropewalk.storage.sqlite import SqliteEngine, open_folder
+from ropewalk.storage.local.sqlite import SqliteEngine, open_folder
+from ropewalk.storage.transfer.backup_format import Head
 from tests.runtime.town import town
 from tests.storage.nats.conftest import one_server  # noqa: F401
 from tests.storage.postgresql.conftest import database  # noqa: F401

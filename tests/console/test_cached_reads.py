@@ -4,7 +4,7 @@ import asyncio
 
 from ropewalk import open_node
 from ropewalk.console.cached_reads import Reads
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from tests.runtime.served import Add, Top, counters
 from tests.waiting import Wait
 

@@ -7,7 +7,7 @@ import pytest
 
 from ropewalk.console.limits import ROWS_PAGE
 from ropewalk.net.security.local_key import key_at
-from ropewalk.storage.sqlite import partitions_in
+from ropewalk.storage.local.sqlite import partitions_in
 from tests import patient_httpx as httpx
 from tests.cli.running import asked, ropewalk, running
 

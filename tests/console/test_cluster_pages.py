@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any
 
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.shared_memory import SharedMemory
 from tests.console.consoles import Opened, consoled
 from tests.console.test_actions import act
 from tests.runtime.test_handles import COUNTERS

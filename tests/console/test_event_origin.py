@@ -7,7 +7,7 @@ import pytest
 from ropewalk import open_node
 from ropewalk.console.pages.events import causes_of
 from ropewalk.core.chain import Position
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from tests.events.test_subscriptions import Sell, sales
 
 

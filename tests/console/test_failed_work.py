@@ -8,7 +8,7 @@ import pytest
 
 from ropewalk.app.data_tools.console import timer_actions
 from ropewalk.coordination.private_fields import HIDDEN
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.access import test_console as secured
 from tests.console.billing import billing

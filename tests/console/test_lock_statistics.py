@@ -11,7 +11,7 @@ from ropewalk.coordination.locks.client import connected
 from ropewalk.coordination.locks.messages import Holder, Released
 from ropewalk.coordination.locks.service import coordination_of
 from ropewalk.core.machine import Event
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import VirtualLoop, run_virtual
 
 

@@ -20,7 +20,7 @@ from ropewalk.host.tasks import background_tasks
 from ropewalk.observability.metrics import APPEND_SECONDS
 from ropewalk.runtime.cluster import Cluster
 from ropewalk.runtime.node.node import open_nodes
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.shared_memory import SharedMemory
 from tests.console.consoles import Opened
 from tests.console.test_pages import with_console
 from tests.runtime.served import counters

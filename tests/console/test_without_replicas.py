@@ -11,7 +11,7 @@ from ropewalk.console.cluster import NodeNote, PartitionNote, Picture, merge_wor
 from ropewalk.console.replica_map import replica_map
 from ropewalk.coordination.locks.client import connected
 from ropewalk.coordination.locks.service import coordination_of
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.workloads.travel_services import travel
 from tests.console.consoles import consoled, stick
 from tests.console.test_actions import act

@@ -14,7 +14,7 @@ from ropewalk.core.machine import NO_ID, Request
 from ropewalk.core.mailbox import Delivery, Note, Opening, Receipt, Settings
 from ropewalk.core.partition import Partition
 from ropewalk.runtime.service.service import Service
-from ropewalk.storage.memory import MemorySegmentStore
+from ropewalk.storage.local.memory import MemorySegmentStore
 
 S = 10**9
 

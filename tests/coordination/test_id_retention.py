@@ -22,8 +22,8 @@ from ropewalk.runtime.backups.backup import open_backup
 from ropewalk.runtime.node.node import open_node
 from ropewalk.runtime.replicas.repartition import split_together
 from ropewalk.runtime.service.retention import keep_request_ids
-from ropewalk.storage.memory import MemoryEngine
-from ropewalk.storage.sqlite import SqliteEngine, open_folder
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.local.sqlite import SqliteEngine, open_folder
 from ropewalk.testing.workloads.transactions import Deposit, Move, bank
 from ropewalk.testing.workloads.travel_services import TRIP, Stock, Trip, houses, travel
 from tests.coordination.joined import Joined

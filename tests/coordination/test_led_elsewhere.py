@@ -26,7 +26,7 @@ from ropewalk.events.webhooks.signatures import secret_text
 from ropewalk.net.http_client.sender import Answer
 from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.service.service import Companion
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.storage.views.port import Present, View, ViewEvent
 from ropewalk.testing.virtual_time import run_virtual
 from ropewalk.testing.workloads.transactions import Deposit, Move, bank

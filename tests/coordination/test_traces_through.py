@@ -19,9 +19,9 @@ from ropewalk.core.companions import Call
 from ropewalk.events.webhooks.service import with_webhooks
 from ropewalk.http.server import serving
 from ropewalk.runtime.node.node import Node, open_node
-from ropewalk.storage.engine import Engine
-from ropewalk.storage.memory import MemoryEngine
-from ropewalk.storage.sqlite import SqliteEngine
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.local.sqlite import SqliteEngine
+from ropewalk.storage.ports.engine import Engine
 from tests import patient_httpx as httpx
 from tests.events.webhooks.receiver import Receiver, receiving
 from tests.spans import collected

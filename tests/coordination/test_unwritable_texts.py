@@ -15,7 +15,7 @@ from ropewalk.core.codec import encode_message
 from ropewalk.errors import Rejected
 from ropewalk.http.server import serving
 from ropewalk.runtime.node.node import Node
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.workloads.travel_services import Stock, travel
 from tests.coordination.workflows.moments import SHOP
 

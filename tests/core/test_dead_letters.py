@@ -10,8 +10,8 @@ from ropewalk.core.chain import Position
 from ropewalk.core.dead_letters import DeadLetter, DeadLetterQueue, Labels
 from ropewalk.core.lsm.ordered_store import StoreSizes
 from ropewalk.core.machine import Received
-from ropewalk.storage.memory import MemorySegmentStore
-from ropewalk.storage.segment_store import open_store
+from ropewalk.storage.local.memory import MemorySegmentStore
+from ropewalk.storage.ports.segment_store import open_store
 
 SMALL = StoreSizes(memtable_bytes=20_000, inline_bytes=5_000, file_bytes=10_000, step_bytes=1_000)
 

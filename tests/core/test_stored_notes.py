@@ -13,7 +13,7 @@ from ropewalk.core.mailbox import Delivery, Envelope, Opening, Result, Retry
 from ropewalk.core.partition import Partition
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.core.result_digests import NOTED_WITHIN
-from ropewalk.storage.memory import MemorySegmentStore
+from ropewalk.storage.local.memory import MemorySegmentStore
 from tests.coordination.rooms import rooms
 from tests.stored import records_in
 

@@ -27,7 +27,7 @@ from ropewalk.http.builtin_routes.health import health_of
 from ropewalk.http.clients import transport
 from ropewalk.runtime.backups.backup import open_backup
 from ropewalk.runtime.backups.restore import restore
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, seeded, virtual_loop
 from tests import patient_httpx as httpx
 from tests.deploys.releases import Program, Release, releases

@@ -27,7 +27,7 @@ from ropewalk.app.state_machine.machine import AppMachine
 from ropewalk.app.testing import AppTest
 from ropewalk.core.lsm.ordered_store import OrderedStore, StoreSizes
 from ropewalk.core.partitioning import PartitionId
-from ropewalk.storage.files import FileSegmentStore
+from ropewalk.storage.local.files import FileSegmentStore
 from tests.differential import untidy
 
 Step = tuple[str, dict[str, Any]] | App

@@ -6,7 +6,7 @@ from copy import deepcopy
 
 import pytest
 
-from ropewalk.storage.memory import MemoryEngine, MemoryLog
+from ropewalk.storage.local.memory import MemoryEngine, MemoryLog
 from ropewalk.testing.virtual_time import virtual_loop
 from tests.runtime.archive.test_archive import Bucket, restored
 

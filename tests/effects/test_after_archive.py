@@ -23,7 +23,7 @@ from ropewalk.coordination.workflows.client import cancel
 from ropewalk.core.machine import NO_ID, Batch, Request
 from ropewalk.errors import Rejected
 from ropewalk.http.builtin_routes.health import health_of
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual
 from tests.coordination.jobs.test_machine import Queue
 from tests.effects.machines import Machine, pause

@@ -9,7 +9,7 @@ from ropewalk.events.anchors import with_identity
 from ropewalk.events.subscriptions import following
 from ropewalk.http.server import serving
 from ropewalk.runtime.calls.event_readers import name_of_deployment, readers_in
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from tests.events.test_subscriptions import counted, counting, sales, sell_all, wait_for
 from tests.waiting import until
 

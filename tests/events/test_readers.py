@@ -26,8 +26,9 @@ from ropewalk.runtime.backups.backup import open_backup
 from ropewalk.runtime.backups.restore import restore
 from ropewalk.runtime.calls.event_readers import forget_reader, readers_in
 from ropewalk.runtime.replicas import repartition
-from ropewalk.storage import EventsKept, event_history
-from ropewalk.storage.memory import MemoryEngine, MemorySegmentStore
+from ropewalk.storage import EventsKept
+from ropewalk.storage.indexes import event_history
+from ropewalk.storage.local.memory import MemoryEngine, MemorySegmentStore
 from ropewalk.testing.virtual_time import run_virtual
 from tests.app.test_connected import Seat
 from tests.events.test_subscriptions import counting, sales, sell_all, wait_for

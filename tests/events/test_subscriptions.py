@@ -35,7 +35,7 @@ from ropewalk.runtime.calls.event_readers import forget_reader
 from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.replicas.repartition import renumber, split
 from ropewalk.runtime.service.handles import ServiceHandle
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from tests.spans import collected
 from tests.waiting import Wait, until
 

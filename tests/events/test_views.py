@@ -17,7 +17,7 @@ from ropewalk.core.machine import NO_ID, Request
 from ropewalk.errors import Bug, NotAccepted
 from ropewalk.events.views import ReadModel, open_view
 from ropewalk.runtime.node.node import Node
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.storage.views.port import Tables, View, ViewEvent
 from ropewalk.storage.views.tables import MemoryTables, SqliteTables
 from ropewalk.testing.virtual_time import VirtualLoop, run_virtual

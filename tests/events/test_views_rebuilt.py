@@ -16,7 +16,7 @@ from ropewalk.errors import Bug, NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.events.views import ReadModel, open_view
 from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.replicas.repartition import split
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.storage.views.port import Present, View, ViewEvent
 from ropewalk.storage.views.tables import MemoryTables, SqliteTables
 

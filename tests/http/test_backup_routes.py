@@ -11,9 +11,9 @@ from ropewalk import open_node
 from ropewalk.errors import Damaged
 from ropewalk.http.server import serving
 from ropewalk.runtime.node.node import Node, open_nodes
-from ropewalk.storage.backup_format import Head, read_frames
-from ropewalk.storage.memory import MemoryEngine
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.local.shared_memory import SharedMemory
+from ropewalk.storage.transfer.backup_format import Head, read_frames
 from tests import patient_httpx as httpx
 from tests.runtime.test_backup import restored
 from tests.runtime.town import Fill, town

@@ -6,7 +6,7 @@ from contextlib import AsyncExitStack
 from ropewalk import open_node
 from ropewalk.extensions import why_uncompiled
 from ropewalk.http.server import serving
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.shared_memory import SharedMemory
 from tests import patient_httpx as httpx
 from tests.runtime.test_handles import COUNTERS
 

@@ -23,7 +23,7 @@ from ropewalk.observability.span_recorder import Sampler
 from ropewalk.runtime import Placement
 from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.calls import Bounds
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests import patient_httpx as httpx
 from tests.access.secured import problem, secured

@@ -28,7 +28,7 @@ from ropewalk.runtime import Placement
 from ropewalk.runtime.calls import leader_protocol as wire
 from ropewalk.runtime.calls.rpc_server import RpcServer
 from ropewalk.runtime.partition.replica import Replica
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual
 from tests.access.secured import problem, secured
 from tests.http.test_connections import connected

@@ -20,8 +20,8 @@ from ropewalk.host.capacity import disk_warnings
 from ropewalk.http.builtin_routes.health import Health, health_of
 from ropewalk.http.companions import with_companions
 from ropewalk.http.server import serving
-from ropewalk.storage.engine import Storage
-from ropewalk.storage.memory import MemoryEngine, MemoryLog
+from ropewalk.storage.local.memory import MemoryEngine, MemoryLog
+from ropewalk.storage.ports.engine import Storage
 from ropewalk.testing.workloads.transactions import Move, bank
 from tests import patient_httpx as httpx
 from tests.runtime.served import Add, Break, client_of, counters

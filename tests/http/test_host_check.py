@@ -7,7 +7,7 @@ import pytest
 from ropewalk import open_node
 from ropewalk.errors import Rejected
 from ropewalk.http.server import serving
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from tests import patient_httpx as httpx
 from tests.runtime.served import counters
 

@@ -13,8 +13,8 @@ from ropewalk.http.server import serving
 from ropewalk.runtime.node.node import open_node
 from ropewalk.runtime.service.operations import IDEMPOTENCY_KEY, TOKEN
 from ropewalk.runtime.service.service import Service
-from ropewalk.storage.engine import Storage
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.ports.engine import Storage
 from ropewalk.systems.payments.cards.tokens import new_key
 from ropewalk.systems.payments.routes.cards import card_operations
 from ropewalk.systems.payments.service import payments

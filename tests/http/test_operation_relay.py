@@ -13,7 +13,7 @@ from ropewalk.errors import NotAccepted, OutcomeUnknown
 from ropewalk.host import is_set_within
 from ropewalk.http import Download, OperationRelay, with_body
 from ropewalk.runtime import Operation
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual
 
 

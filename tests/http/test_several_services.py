@@ -20,7 +20,7 @@ from ropewalk.http.application import SharedEdge, edge_of
 from ropewalk.http.clients.transport import call, open_client
 from ropewalk.http.server import serving
 from ropewalk.runtime.node.node import Node, open_nodes
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.workloads.travel_services import Stock, Trip, travel
 from tests import patient_httpx as httpx
 from tests.events.test_subscriptions import Sell, counting, sales, wait_for

@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 from ropewalk.errors import OutcomeUnknown
 from ropewalk.host.tasks import open_tasks
 from ropewalk.runtime import Bounds, Placement
-from ropewalk.storage.shared_memory import SharedMemoryEngine
+from ropewalk.storage.local.shared_memory import SharedMemoryEngine
 from tests.runtime.test_placement import Nodes
 from tests.runtime.test_replicas import passed
 

@@ -6,7 +6,7 @@ import msgspec
 
 from ropewalk.core.placement import RosterEntry
 from ropewalk.runtime.node.node import open_nodes
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.shared_memory import SharedMemory
 
 
 async def emptied_engine(shared):

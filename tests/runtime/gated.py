@@ -3,7 +3,7 @@
 import asyncio
 
 from ropewalk.core.chain import Position
-from ropewalk.storage.memory import MemoryLog
+from ropewalk.storage.local.memory import MemoryLog
 
 
 class GatedLog(MemoryLog):

@@ -7,8 +7,8 @@ import msgspec
 
 from ropewalk import Applied, At, Entry, Send, Service
 from ropewalk.core.chain import Position
-from ropewalk.storage.engine import Storage
-from ropewalk.storage.memory import MemoryEngine, MemoryLog
+from ropewalk.storage.local.memory import MemoryEngine, MemoryLog
+from ropewalk.storage.ports.engine import Storage
 
 
 class _WholeLog(MemoryLog):

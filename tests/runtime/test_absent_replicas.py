@@ -20,10 +20,10 @@ from ropewalk.runtime.cluster.pins import LEASE_S, RemotePin
 from ropewalk.runtime.cluster.rewind import rewind
 from ropewalk.runtime.node.node import open_nodes
 from ropewalk.runtime.replicas.worker import Worker
-from ropewalk.storage.backup_format import read_frames
-from ropewalk.storage.memory import MemoryEngine
-from ropewalk.storage.read_levels import STRONG, AtLeast, Stale
-from ropewalk.storage.shared_memory import MemoryRpcTransport, SharedMemory
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.local.shared_memory import MemoryRpcTransport, SharedMemory
+from ropewalk.storage.ports.read_levels import STRONG, AtLeast, Stale
+from ropewalk.storage.transfer.backup_format import read_frames
 from ropewalk.testing.virtual_time import virtual_loop
 from tests import patient_httpx as httpx
 from tests.access.test_purge import FILLER, MARKER, Put, backup_of, notes

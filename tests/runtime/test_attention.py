@@ -19,7 +19,7 @@ from ropewalk.observability.attention import AttentionList
 from ropewalk.runtime.cluster.membership import Member, merge_workers
 from ropewalk.startup.nodes import prepare_node
 from ropewalk.startup.options import resolve_options
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from tests import patient_httpx as httpx
 from tests.runtime.served import counters
 

@@ -14,8 +14,8 @@ from ropewalk.runtime.partition.calls import Bounds
 from ropewalk.runtime.replicas.audit import Audited, audit
 from ropewalk.runtime.replicas.repartition import split
 from ropewalk.runtime.service.service import Service
-from ropewalk.storage.segment_store import SegmentStore
-from ropewalk.storage.sqlite import SqliteEngine
+from ropewalk.storage.local.sqlite import SqliteEngine
+from ropewalk.storage.ports.segment_store import SegmentStore
 from tests.runtime.counter import Add, apply
 
 

@@ -19,12 +19,12 @@ from ropewalk.runtime.backups.restore import restore
 from ropewalk.runtime.cluster import Cluster
 from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.calls import Bounds
-from ropewalk.storage.backup_format import Frame, read_frames
-from ropewalk.storage.engine import Engine
-from ropewalk.storage.memory import MemoryEngine
-from ropewalk.storage.read_levels import AtLeast
-from ropewalk.storage.shared_memory import SharedMemory
-from ropewalk.storage.sqlite import SqliteEngine
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.local.shared_memory import SharedMemory
+from ropewalk.storage.local.sqlite import SqliteEngine
+from ropewalk.storage.ports.engine import Engine
+from ropewalk.storage.ports.read_levels import AtLeast
+from ropewalk.storage.transfer.backup_format import Frame, read_frames
 from ropewalk.testing.workloads.transactions import Account, Deposit, Move, bank
 from tests.runtime.town import Fill, Pay, town
 from tests.waiting import Wait, until

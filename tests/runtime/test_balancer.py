@@ -5,7 +5,7 @@ from contextlib import AsyncExitStack
 from msgspec.structs import replace
 
 from ropewalk.runtime.node.node import open_nodes
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.runtime.test_handles import COUNTERS
 from tests.runtime.test_placement import cluster, virtual

@@ -16,9 +16,9 @@ from ropewalk.runtime.node.node import Node, open_nodes
 from ropewalk.runtime.partition import local, log_scrubber
 from ropewalk.runtime.partition.replica import Replica
 from ropewalk.runtime.service.service import Service
-from ropewalk.storage import shared_memory
-from ropewalk.storage.memory import MemoryEngine
-from ropewalk.storage.shared_memory import MemoryRpcTransport, SharedMemory, SharedMemoryLog
+from ropewalk.storage.local import shared_memory
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.local.shared_memory import MemoryRpcTransport, SharedMemory, SharedMemoryLog
 from ropewalk.testing.virtual_time import run_virtual
 from tests.runtime.test_handles import COUNTERS, Add, apply
 from tests.runtime.test_replicas import add, passed

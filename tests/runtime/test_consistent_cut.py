@@ -8,7 +8,7 @@ from ropewalk import open_node
 from ropewalk.errors import NotAccepted
 from ropewalk.runtime.cluster import consistent_cut as cuts
 from ropewalk.runtime.partition.pauses import Pause
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.shared_memory import SharedMemory
 from tests.runtime.test_handles import COUNTERS
 from tests.runtime.test_replicas import add
 

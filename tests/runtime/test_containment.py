@@ -10,7 +10,7 @@ from ropewalk.observability.containment import CONTAINED
 from ropewalk.observability.metrics import PartitionMetrics
 from ropewalk.observability.traces import TRACER
 from ropewalk.runtime.partition import inbox, leader
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
 from tests.runtime.partition.test_leader import seconds_pass
 from tests.spans import collected

@@ -19,7 +19,7 @@ from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import NotDeterministic, OutcomeUnknown
 from ropewalk.runtime.determinism.determinism_check import DeterminismChecker, Difference
 from ropewalk.runtime.service.service_loader import origin_of
-from ropewalk.storage.memory import MemorySegmentStore
+from ropewalk.storage.local.memory import MemorySegmentStore
 from tests import patient_httpx as httpx
 from tests.cli.running import running
 from tests.runtime import hall

@@ -15,7 +15,7 @@ from ropewalk.host.tasks import background_tasks
 from ropewalk.runtime.node.node import Node, open_node
 from ropewalk.runtime.partition.event_waiters import EventWaiters
 from ropewalk.runtime.service.service import Companion, Service
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from tests.runtime.town import SOURCE, TARGET, Fill, Pay, town
 from tests.waiting import Wait
 

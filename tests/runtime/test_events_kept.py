@@ -16,10 +16,10 @@ from ropewalk.runtime.partition.calls import Bounds
 from ropewalk.runtime.partition.event_waiters import EventWaiters
 from ropewalk.runtime.replicas.repartition import split
 from ropewalk.runtime.service.handles import ServiceHandle
-from ropewalk.storage.event_history import EventsKept, feed_with
-from ropewalk.storage.memory import MemoryEngine, MemorySegmentStore
-from ropewalk.storage.shared_memory import CommonLog, SharedMemory
-from ropewalk.storage.sqlite import SqliteEngine
+from ropewalk.storage.indexes.event_history import EventsKept, feed_with
+from ropewalk.storage.local.memory import MemoryEngine, MemorySegmentStore
+from ropewalk.storage.local.shared_memory import CommonLog, SharedMemory
+from ropewalk.storage.local.sqlite import SqliteEngine
 from ropewalk.testing.virtual_time import run_virtual
 from tests.runtime.test_backup import back_up, restored
 from tests.waiting import until

@@ -23,9 +23,9 @@ from ropewalk.http.builtin_routes.health import health_of
 from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.calls import Bounds
 from ropewalk.runtime.partition.local import lead
-from ropewalk.storage.files import FileSnapshots
-from ropewalk.storage.memory import MemoryEngine, MemoryLog
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.files import FileSnapshots
+from ropewalk.storage.local.memory import MemoryEngine, MemoryLog
+from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual
 from tests import patient_httpx as httpx
 from tests.coordination.rooms import Book, Remind, Tell, rooms

@@ -13,7 +13,7 @@ from ropewalk.runtime.cluster import Member, PartitionAt
 from ropewalk.runtime.cluster.fast_failover import check_fast_failover, readiness
 from ropewalk.runtime.cluster.home_regions import HomeRegions
 from ropewalk.runtime.cluster.region_distances import RegionDistances
-from ropewalk.storage.shared_memory import SharedMemory, SharedMemoryEngine, SharedMemoryLog
+from ropewalk.storage.local.shared_memory import SharedMemory, SharedMemoryEngine, SharedMemoryLog
 from tests.runtime.test_home_regions import LOGS, Regions, cluster
 from tests.runtime.test_placement import virtual
 from tests.runtime.test_replicas import passed

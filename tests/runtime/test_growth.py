@@ -16,8 +16,8 @@ from ropewalk.http.builtin_routes.health import health_of
 from ropewalk.runtime import Placement
 from ropewalk.runtime.node.node import open_nodes
 from ropewalk.runtime.replicas.worker import Worker
-from ropewalk.storage.memory import MemoryEngine
-from ropewalk.storage.shared_memory import MemoryRpcTransport
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.local.shared_memory import MemoryRpcTransport
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.app.state_machine.spanning_commands.test_count import app, visit, visits
 from tests.cli.running import ropewalk

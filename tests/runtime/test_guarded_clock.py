@@ -13,7 +13,7 @@ from ropewalk.host import system
 from ropewalk.http.builtin_routes.health import health_of
 from ropewalk.runtime.clocks.guarded_clock import WAIT_MAX_S, GuardedClock, guarded
 from ropewalk.runtime.node.node import Node
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import VirtualLoop, run_virtual
 from tests.runtime.test_monotonic_clock import passed
 

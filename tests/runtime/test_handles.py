@@ -10,8 +10,8 @@ from ropewalk.core.codec import encode_value
 from ropewalk.core.machine import NO_ID, Request
 from ropewalk.core.mailbox import Delivery, Envelope
 from ropewalk.runtime.service.handles import PartitionHandle, ServiceHandle
-from ropewalk.storage.memory import MemoryEngine
-from ropewalk.storage.read_levels import STRONG
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.ports.read_levels import STRONG
 
 
 class Add(msgspec.Struct, frozen=True, tag=True):

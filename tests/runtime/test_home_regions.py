@@ -15,8 +15,8 @@ from ropewalk.runtime import Placement
 from ropewalk.runtime.cluster import Member, PartitionAt
 from ropewalk.runtime.cluster.home_regions import HomeRegions
 from ropewalk.runtime.service.service import Companion
-from ropewalk.storage.memory import MemoryEngine
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.local.shared_memory import SharedMemory
 from tests.runtime.test_handles import COUNTERS, Add
 from tests.runtime.test_placement import Nodes, virtual
 from tests.runtime.test_replicas import passed

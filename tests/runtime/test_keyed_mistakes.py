@@ -13,7 +13,7 @@ from ropewalk.core.effects import Send
 from ropewalk.core.machine import HOMES_CHECKED, MUTATIONS_UNDONE, NO_ID, Request
 from ropewalk.core.partition import Partition
 from ropewalk.errors import OutcomeUnknown
-from ropewalk.storage.memory import MemoryEngine, MemorySegmentStore
+from ropewalk.storage.local.memory import MemoryEngine, MemorySegmentStore
 from ropewalk.testing.virtual_time import run_virtual
 from tests.runtime.town import SOURCE, TARGET
 from tests.stored import records_in, replay

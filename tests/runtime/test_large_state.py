@@ -13,8 +13,8 @@ from ropewalk.errors import Damaged, RopewalkError
 from ropewalk.runtime.backups.backup import open_backup
 from ropewalk.runtime.replicas.audit import audit
 from ropewalk.runtime.replicas.repartition import split
-from ropewalk.storage.memory import MemoryEngine
-from ropewalk.storage.sqlite import SqliteEngine, open_folder
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.local.sqlite import SqliteEngine, open_folder
 from tests.runtime.test_backup import restored
 
 KEYS = 5_000

@@ -9,7 +9,7 @@ import pytest
 from ropewalk import open_node
 from ropewalk.host.memory_limit import private_bytes
 from ropewalk.runtime.node.memory_notice import memory_notice
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from tests.access.test_purge import Put, notes
 from tests.requirements import skip_as_impossible
 

@@ -17,7 +17,7 @@ from ropewalk.coordination.locks.service import coordination
 from ropewalk.http.builtin_routes.health import health_of
 from ropewalk.observability.metrics import REGISTRY
 from ropewalk.runtime.clocks.monotonic_clock import SteadyClock
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import VirtualLoop, run_virtual
 
 HOUR_S = 3_600

@@ -18,10 +18,10 @@ from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import Damaged, NotAccepted, Rejected
 from ropewalk.events.webhooks.service import with_webhooks
 from ropewalk.runtime.service.service import Companion
-from ropewalk.storage.engine import Storage
-from ropewalk.storage.memory import MemoryEngine, MemoryLog
-from ropewalk.storage.segment_store import SegmentStore
-from ropewalk.storage.sqlite import SqliteEngine
+from ropewalk.storage.local.memory import MemoryEngine, MemoryLog
+from ropewalk.storage.local.sqlite import SqliteEngine
+from ropewalk.storage.ports.engine import Storage
+from ropewalk.storage.ports.segment_store import SegmentStore
 from ropewalk.testing.virtual_time import run_virtual
 from ropewalk.testing.workloads.transactions import Move, bank
 from tests.runtime.counter import Add, Command, apply

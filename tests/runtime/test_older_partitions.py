@@ -11,8 +11,8 @@ from ropewalk import App, open_node
 from ropewalk.cli.main import main
 from ropewalk.errors import Damaged
 from ropewalk.events.webhooks.service import with_webhooks
-from ropewalk.storage.sqlite import SqliteEngine
-from ropewalk.storage.start_stamps import older_among
+from ropewalk.storage.local.sqlite import SqliteEngine
+from ropewalk.storage.local.start_stamps import older_among
 from tests.runtime.town import SOURCE, TARGET, Fill, Pay, town
 from tests.waiting import until
 

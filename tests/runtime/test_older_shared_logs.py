@@ -11,7 +11,7 @@ from ropewalk import open_node
 from ropewalk.core.placement import RosterEntry
 from ropewalk.errors import Damaged
 from ropewalk.host.tasks import background_tasks
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from tests.runtime.town import SOURCE, TARGET, Fill, Pay, town
 from tests.storage.nats.conftest import one_server  # noqa: F401
 from tests.storage.postgresql.conftest import database  # noqa: F401

@@ -12,8 +12,8 @@ from ropewalk.errors import Rejected
 from ropewalk.host.tasks import background_tasks, open_tasks
 from ropewalk.runtime import Bounds, Placement
 from ropewalk.runtime.calls.placed_partition import NoReplica
-from ropewalk.storage.read_levels import AtLeast, Stale
-from ropewalk.storage.shared_memory import CommonLog, SharedMemory
+from ropewalk.storage.local.shared_memory import CommonLog, SharedMemory
+from ropewalk.storage.ports.read_levels import AtLeast, Stale
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.runtime.test_handles import COUNTERS, Add
 from tests.runtime.test_replicas import passed

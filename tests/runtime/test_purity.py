@@ -20,7 +20,7 @@ import pytest
 from ropewalk import Applied, At, Entry, Service, open_engine, open_node
 from ropewalk.errors import NotDeterministic, RopewalkError
 from ropewalk.runtime.determinism.shifted_clocks import SHIFT_S, shifted_clocks
-from ropewalk.storage.files import FileSegmentStore
+from ropewalk.storage.local.files import FileSegmentStore
 from ropewalk.testing.simulation.user_service import run_own
 from ropewalk.testing.verdict import Passed, Violation
 

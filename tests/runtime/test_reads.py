@@ -14,8 +14,8 @@ from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import Damaged, NotAccepted
 from ropewalk.runtime.partition.local import LocalPartition, lead
 from ropewalk.runtime.partition.writer import Identity
-from ropewalk.storage.memory import MemoryEngine
-from ropewalk.storage.read_levels import STRONG, AtLeast, ReadLevel, Stale
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.ports.read_levels import STRONG, AtLeast, ReadLevel, Stale
 from tests.runtime.counter import Add, counter, request
 from tests.runtime.gated import GatedLog
 

@@ -10,7 +10,7 @@ from ropewalk import open_node
 from ropewalk.core.release_skew import EARLY_RELEASE, RELEASE, UNREPORTED_RELEASE
 from ropewalk.errors import Rejected
 from ropewalk.runtime.cluster import Cluster
-from ropewalk.storage.shared_memory import MemoryRpcTransport, SharedMemory
+from ropewalk.storage.local.shared_memory import MemoryRpcTransport, SharedMemory
 from ropewalk.testing.virtual_time import run_virtual
 from tests.core.test_release_skew import NEXT, TOO_NEW
 from tests.runtime.test_handles import COUNTERS

@@ -27,8 +27,8 @@ from ropewalk.runtime.calls.remote_partition import RemotePartition
 from ropewalk.runtime.calls.rpc_server import RpcServer
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.service.handles import Answers, PartitionHandle
-from ropewalk.storage.read_levels import STRONG, AtLeast, Stale
-from ropewalk.storage.shared_memory import MemoryRpcTransport, SharedMemory
+from ropewalk.storage.local.shared_memory import MemoryRpcTransport, SharedMemory
+from ropewalk.storage.ports.read_levels import STRONG, AtLeast, Stale
 from tests.runtime.test_handles import COUNTERS, Add, added
 from tests.spans import collected
 from tests.waiting import Wait, until

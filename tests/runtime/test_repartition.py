@@ -14,7 +14,7 @@ from ropewalk.errors import Bug, Damaged, Rejected
 from ropewalk.runtime.node.node import Node, open_node
 from ropewalk.runtime.replicas.repartition import Part, count_partitions, split
 from ropewalk.runtime.service.service import Service
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from tests.runtime.town import Fill, Pay, PayLater, town
 from tests.waiting import Wait, until
 

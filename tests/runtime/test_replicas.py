@@ -20,10 +20,10 @@ from ropewalk.runtime.cluster import Cluster
 from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition import checkpoints
 from ropewalk.runtime.partition.calls import Bounds
-from ropewalk.storage.log import LogRecord
-from ropewalk.storage.memory import MemoryLog
-from ropewalk.storage.read_levels import STRONG, AtLeast, Stale
-from ropewalk.storage.shared_memory import CommonLog, MemoryRpcTransport, SharedMemory, SharedMemoryLog
+from ropewalk.storage.local.memory import MemoryLog
+from ropewalk.storage.local.shared_memory import CommonLog, MemoryRpcTransport, SharedMemory, SharedMemoryLog
+from ropewalk.storage.ports.log import LogRecord
+from ropewalk.storage.ports.read_levels import STRONG, AtLeast, Stale
 from ropewalk.testing.virtual_time import run_virtual
 from tests.runtime.test_handles import COUNTERS, Add, apply
 from tests.waiting import Wait, until

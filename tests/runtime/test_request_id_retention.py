@@ -13,8 +13,8 @@ from ropewalk.observability.metrics import REGISTRY
 from ropewalk.runtime import keep_request_ids
 from ropewalk.runtime.backups.restore import read_backup, restore
 from ropewalk.runtime.cluster.replica_comparison import ReplicaComparer
-from ropewalk.storage.memory import MemoryEngine
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual
 from tests.runtime.partition.test_leader import seconds_pass
 from tests.runtime.test_large_state import Fill, Order, shop

@@ -9,7 +9,7 @@ import pytest
 from ropewalk import open_engine, open_node
 from ropewalk.errors import Rejected
 from ropewalk.http.application import Edge
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from tests import patient_httpx as httpx
 from tests.runtime.tally import Count, engine_with, tally
 

@@ -18,7 +18,7 @@ from ropewalk.runtime.service.extensions import BACKUP_OMITS
 from ropewalk.runtime.service.service import Service
 from ropewalk.storage.blobs.files import FileBlobs
 from ropewalk.storage.blobs.port import BlobRef
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.workloads.transactions import Account, Deposit, Move, bank
 from tests.runtime.test_backup import FULL, PURSES, at_rest, back_up, fill, frames_of, paying, run
 from tests.runtime.town import Fill, PayLater, town

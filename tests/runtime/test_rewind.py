@@ -19,8 +19,8 @@ from ropewalk.http.builtin_routes.health import health_of
 from ropewalk.replication.sites.service import at_site, with_sites
 from ropewalk.runtime.cluster.rewind import Ahead, rewind
 from ropewalk.runtime.node.node import Node
-from ropewalk.storage.memory import MemoryEngine
-from ropewalk.storage.sqlite import SqliteEngine
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.local.sqlite import SqliteEngine
 from ropewalk.systems.media.service import titles_with
 from ropewalk.systems.payments.service import payments
 from tests.cli.running import ropewalk, running

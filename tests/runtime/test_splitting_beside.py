@@ -12,7 +12,7 @@ from ropewalk.http.companions import CallOptions
 from ropewalk.runtime.node.node import open_node
 from ropewalk.runtime.replicas.repartition import renumber, split
 from ropewalk.runtime.service.service import Service
-from ropewalk.storage.sqlite import SqliteEngine
+from ropewalk.storage.local.sqlite import SqliteEngine
 from ropewalk.testing.workloads.transactions import Account, Deposit, Move, bank
 from tests.waiting import until
 

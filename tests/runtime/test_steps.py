@@ -13,9 +13,9 @@ from ropewalk.http.server import serving
 from ropewalk.runtime.backups.backup import CannotResume, open_backup, open_step
 from ropewalk.runtime.node.node import open_nodes
 from ropewalk.runtime.service.extensions import BACKUP_OMITS, extend
-from ropewalk.storage.backup_format import Head, Records, StepRequest, positions_of, read_frames
-from ropewalk.storage.memory import MemoryEngine
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.local.shared_memory import SharedMemory
+from ropewalk.storage.transfer.backup_format import Head, Records, StepRequest, positions_of, read_frames
 from ropewalk.testing.virtual_time import run_virtual
 from tests import patient_httpx as httpx
 from tests.runtime.test_handles import COUNTERS

@@ -13,8 +13,8 @@ from opentelemetry.sdk.trace import ReadableSpan
 from ropewalk import Applied, At, Entry, Publish, Replied, Send, Service
 from ropewalk.observability.traces import TRACER, below, headers_of
 from ropewalk.runtime.node.node import Node, open_node
-from ropewalk.storage.memory import MemoryEngine
-from ropewalk.storage.sqlite import SqliteEngine
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.local.sqlite import SqliteEngine
 from tests.spans import collected
 from tests.waiting import Wait, until
 

@@ -18,7 +18,7 @@ from ropewalk.core.trace_context import Traces
 from ropewalk.errors import Damaged, Failed, NotDeterministic, Rejected, RopewalkError
 from ropewalk.runtime.node.node import open_nodes
 from ropewalk.runtime.partition.outbox_sender import OutboxSender
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.workloads.transactions import Abort, Commit, Deposit, Hold, Move, bank
 from tests.runtime.tally import Count, CountLater, Undeclared, apply, engine_with, tally
 from tests.waiting import Wait, until

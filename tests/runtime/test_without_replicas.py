@@ -20,8 +20,8 @@ from ropewalk.observability.metrics import JOB_QUEUES
 from ropewalk.runtime.calls.inspections import Inspection
 from ropewalk.runtime.calls.remote_partition import RemotePartition
 from ropewalk.runtime.service.extensions import extend
-from ropewalk.storage.read_levels import STRONG, Stale
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.shared_memory import SharedMemory
+from ropewalk.storage.ports.read_levels import STRONG, Stale
 from ropewalk.testing.virtual_time import virtual_loop
 from ropewalk.testing.workloads.travel_services import travel
 from tests.coordination.jobs.test_operating import mail

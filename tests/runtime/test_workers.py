@@ -13,7 +13,7 @@ from ropewalk.net.unix_rpc import open_unix_mesh
 from ropewalk.runtime.calls.remote_partition import RemotePartition
 from ropewalk.runtime.node.node import open_nodes
 from ropewalk.runtime.replicas.worker import Worker
-from ropewalk.storage.shared_memory import MemoryRpcTransport, SharedMemory
+from ropewalk.storage.local.shared_memory import MemoryRpcTransport, SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.runtime.test_handles import COUNTERS, Add
 from tests.runtime.test_remote_partition import submit_each

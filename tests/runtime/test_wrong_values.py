@@ -51,8 +51,8 @@ from ropewalk.errors import Failed, InvalidResult, OutcomeUnknown, Rejected, Rop
 from ropewalk.http.endpoints import CallOptions
 from ropewalk.replication.sites.service import at_site, with_sites
 from ropewalk.runtime.node.node import Node
-from ropewalk.storage.memory import MemoryEngine
-from ropewalk.storage.sqlite import SqliteEngine
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.local.sqlite import SqliteEngine
 from ropewalk.testing.simulation.user_service import run_own
 from ropewalk.testing.verdict import Violation
 from ropewalk.testing.virtual_time import run_virtual

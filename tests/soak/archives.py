@@ -14,8 +14,8 @@ from ropewalk.cli.main import main
 from ropewalk.runtime.archive.audit import audit_timeline
 from ropewalk.runtime.archive.recovery import plan_recovery
 from ropewalk.runtime.archive.store import ArchiveStore
-from ropewalk.storage.backup_format import FrameWriter
-from ropewalk.storage.buckets import open_bucket
+from ropewalk.storage.transfer.backup_format import FrameWriter
+from ropewalk.storage.transfer.buckets import open_bucket
 from tests.object_store import object_store
 from tests.soak import model
 

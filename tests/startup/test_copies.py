@@ -17,9 +17,9 @@ from ropewalk.net.http_client.sender import Answer
 from ropewalk.runtime.service.extensions import LEADER_TASK, extend
 from ropewalk.runtime.service.service import Companion, Service
 from ropewalk.startup.options import resolve_options
-from ropewalk.storage.identity import resume_all
-from ropewalk.storage.memory import MemoryEngine
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.identity import resume_all
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests import patient_httpx as httpx
 from tests.cli.archived_app import add, app, numbers

@@ -9,7 +9,7 @@ from itertools import count
 import pytest
 
 from ropewalk import App, open_shared_node
-from ropewalk.storage.files import FolderInUse
+from ropewalk.storage.local.files import FolderInUse
 from ropewalk.storage.urls import open_engine
 from tests import patient_httpx as httpx
 from tests.cli.running import ROOT

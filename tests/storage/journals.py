@@ -11,7 +11,7 @@ from ropewalk.core.lsm.ordered_store import StoreSizes
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.calls import Bounds
-from ropewalk.storage.segment_store import SegmentStore, open_store
+from ropewalk.storage.ports.segment_store import SegmentStore, open_store
 
 KEYS = 101
 BOUNDS = Bounds(snapshot_log_bytes=20_000)

@@ -25,8 +25,8 @@ from typing import NamedTuple
 
 import pytest
 
-from ropewalk.storage import stream_failover
-from ropewalk.storage.stream_failover import (
+from ropewalk.storage.failover import stream_failover
+from ropewalk.storage.failover.stream_failover import (
     Acknowledge,
     Append,
     Claim,

@@ -5,8 +5,8 @@ from typing import Any
 
 from ropewalk.core.chain import Position
 from ropewalk.errors import NotAccepted
-from ropewalk.storage.engine import Engine, Storage
-from ropewalk.storage.failover_log import FailoverLog
+from ropewalk.storage.failover.failover_log import FailoverLog
+from ropewalk.storage.ports.engine import Engine, Storage
 from tests.waiting import Wait
 
 

@@ -4,8 +4,8 @@ import msgspec
 import pytest
 
 from ropewalk.core.codec import encode_value
-from ropewalk.storage.audit_journal import Journal, seal_of
-from ropewalk.storage.memory import MemorySegmentStore
+from ropewalk.storage.indexes.audit_journal import Journal, seal_of
+from ropewalk.storage.local.memory import MemorySegmentStore
 
 COUNT = 11
 

@@ -14,7 +14,7 @@ from ropewalk.core.chain import Position
 from ropewalk.core.consistent_cut import Reached
 from ropewalk.core.mailbox import MailCounts
 from ropewalk.errors import Damaged, Rejected, RopewalkError
-from ropewalk.storage.backup_format import (
+from ropewalk.storage.transfer.backup_format import (
     FORMAT,
     MAGIC,
     Broken,

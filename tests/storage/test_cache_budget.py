@@ -6,7 +6,7 @@ from ropewalk import App
 from ropewalk.errors import Rejected
 from ropewalk.host.memory_limit import memory_bytes_max
 from ropewalk.observability.metrics import REGISTRY
-from ropewalk.storage.cache_budget import default_cache_mb, process_cache, set_cache_budget
+from ropewalk.storage.ports.cache_budget import default_cache_mb, process_cache, set_cache_budget
 
 
 @pytest.fixture(autouse=True)

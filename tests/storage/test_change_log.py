@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ropewalk.storage.change_log import EVERYTHING, START, Change, Changes, Mark
+from ropewalk.storage.indexes.change_log import EVERYTHING, START, Change, Changes, Mark
 
 
 def changes(*subjects: str, begin: Mark = START, kept: int = 1_000) -> Changes:

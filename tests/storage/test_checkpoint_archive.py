@@ -19,10 +19,16 @@ from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.checkpoint_uploader import CheckpointUploader
 from ropewalk.runtime.partition.checkpoints import Checkpoints
 from ropewalk.runtime.partition.recovery import borrow_snapshot, has_records_after
-from ropewalk.storage.checkpoint_archive import CHUNK_BYTES, CheckpointArchive, ChunkStore, StorageFull, Superseded
-from ropewalk.storage.engine import Engine, Storage
-from ropewalk.storage.memory import MemorySegmentStore, MemorySnapshots
-from ropewalk.storage.snapshots import copy_snapshot, read_blob_names, read_stored, write_snapshot
+from ropewalk.storage.local.memory import MemorySegmentStore, MemorySnapshots
+from ropewalk.storage.ports.checkpoint_archive import (
+    CHUNK_BYTES,
+    CheckpointArchive,
+    ChunkStore,
+    StorageFull,
+    Superseded,
+)
+from ropewalk.storage.ports.engine import Engine, Storage
+from ropewalk.storage.ports.snapshots import copy_snapshot, read_blob_names, read_stored, write_snapshot
 from ropewalk.storage.urls import open_engine
 from tests.runtime.test_backup import back_up, restored
 from tests.storage.journals import BOUNDS, Note, journals, noted

@@ -15,9 +15,9 @@ from ropewalk.core.chain import Position
 from ropewalk.core.codec import encode_value
 from ropewalk.core.machine import Batch, Machine, Received, Request
 from ropewalk.core.partitioning import PartitionId
-from ropewalk.storage.engine import Engine
-from ropewalk.storage.memory import MemoryEngine, MemorySegmentStore
-from ropewalk.storage.sqlite import SqliteEngine
+from ropewalk.storage.local.memory import MemoryEngine, MemorySegmentStore
+from ropewalk.storage.local.sqlite import SqliteEngine
+from ropewalk.storage.ports.engine import Engine
 from ropewalk.testing.conformance.ports import ENGINE_CHECKS, EngineCheck, OpenEngine, check_batching, check_machine
 from ropewalk.testing.workloads.keyed_bank import Bank
 from ropewalk.testing.workloads.message_bank import ACCOUNTS, PLACES, Branches, Bring, Refund

@@ -12,7 +12,7 @@ import pytest
 
 from ropewalk import open_engine, open_node
 from ropewalk.errors import Damaged, NotAccepted
-from ropewalk.storage.sqlite import SqliteLog
+from ropewalk.storage.local.sqlite import SqliteLog
 from ropewalk.testing.conformance.crashes import check_crashes
 from ropewalk.testing.conformance.ports import payloads
 from tests.runtime.counter import Add

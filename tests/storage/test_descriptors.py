@@ -6,9 +6,9 @@ from contextlib import suppress
 
 import pytest
 
-from ropewalk.storage.descriptors import DESCRIPTORS, DescriptorPool
-from ropewalk.storage.files import FileSegmentStore, FolderLock
-from ropewalk.storage.roster import delete_replica_folder
+from ropewalk.storage.local.descriptors import DESCRIPTORS, DescriptorPool
+from ropewalk.storage.local.files import FileSegmentStore, FolderLock
+from ropewalk.storage.local.roster import delete_replica_folder
 
 
 def open_blobs(folder):

@@ -13,11 +13,11 @@ from ropewalk.core.chain import Position
 from ropewalk.core.event_feed import Feed
 from ropewalk.core.machine import Event, Saved
 from ropewalk.errors import Rejected
-from ropewalk.storage.event_history import EventsKept, History
-from ropewalk.storage.files import FileSegmentStore, FileSnapshots
-from ropewalk.storage.memory import MemorySegmentStore
-from ropewalk.storage.segment_store import SegmentStore
-from ropewalk.storage.snapshots import read_snapshot, write_snapshot
+from ropewalk.storage.indexes.event_history import EventsKept, History
+from ropewalk.storage.local.files import FileSegmentStore, FileSnapshots
+from ropewalk.storage.local.memory import MemorySegmentStore
+from ropewalk.storage.ports.segment_store import SegmentStore
+from ropewalk.storage.ports.snapshots import read_snapshot, write_snapshot
 
 S = 1_000_000_000
 IN_MEMORY = 16

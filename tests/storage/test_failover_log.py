@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from ropewalk.errors import NotAccepted, OutcomeUnknown
-from ropewalk.storage.failover_log import FailoverLog
-from ropewalk.storage.memory import MemoryEngine, MemoryLog
-from ropewalk.storage.shared_memory import SharedMemory
-from ropewalk.storage.sqlite import SqliteEngine
+from ropewalk.storage.failover.failover_log import FailoverLog
+from ropewalk.storage.local.memory import MemoryEngine, MemoryLog
+from ropewalk.storage.local.shared_memory import SharedMemory
+from ropewalk.storage.local.sqlite import SqliteEngine
 from ropewalk.testing.conformance.ports import ENGINE_CHECKS, SHARED_CHECKS, EngineCheck, OpenEngine
 from ropewalk.testing.simulation.stream_failover import run_two_streams
 from tests.storage.relayed import RelayedEngine

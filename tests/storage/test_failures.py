@@ -20,10 +20,10 @@ from ropewalk.core.partition import Partition
 from ropewalk.errors import Damaged, NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.http.builtin_routes.health import health_of
 from ropewalk.runtime.partition.checkpoints import Checkpoints
-from ropewalk.storage.engine import Storage
-from ropewalk.storage.files import FileSegmentStore, FileSnapshots
-from ropewalk.storage.snapshots import write_snapshot
-from ropewalk.storage.sqlite import SqliteEngine, SqliteLog
+from ropewalk.storage.local.files import FileSegmentStore, FileSnapshots
+from ropewalk.storage.local.sqlite import SqliteEngine, SqliteLog
+from ropewalk.storage.ports.engine import Storage
+from ropewalk.storage.ports.snapshots import write_snapshot
 from ropewalk.testing.conformance.ports import payloads
 from tests.runtime.counter import Add, counter
 from tests.runtime.test_node import counters

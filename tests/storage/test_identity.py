@@ -12,7 +12,7 @@ from ropewalk import open_engine, open_node
 from ropewalk.advice.measurement.postgresql import installed
 from ropewalk.errors import Damaged
 from ropewalk.host.file_origin import FileOrigin
-from ropewalk.storage.identity import DataIdentity, FolderRegister, Hold, ServiceRecord, identify, read_record
+from ropewalk.storage.local.identity import DataIdentity, FolderRegister, Hold, ServiceRecord, identify, read_record
 from tests.requirements import require_namespaces, skip_as_impossible
 from tests.runtime.test_handles import COUNTERS, Add
 from tests.storage.nats.conftest import one_server  # noqa: F401
@@ -125,7 +125,7 @@ def test_file_systems_without_stable_inodes_or_creation_times_cause_no_hold(late
 
 _START = """
 import asyncio, pathlib, sys
-from ropewalk.storage.identity import FolderRegister, identify
+from ropewalk.storage.local.identity import FolderRegister, identify
 print(asyncio.run(identify(FolderRegister(pathlib.Path(sys.argv[1])), ["shop"])).services["shop"])
 """
 

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from ropewalk.errors import NotAccepted, Rejected
-from ropewalk.storage.inverted_index import IndexDocument, IndexProgress, IndexRange, InvertedIndex
+from ropewalk.storage.indexes.inverted_index import IndexDocument, IndexProgress, IndexRange, InvertedIndex
 
 
 def damage(path: Path) -> None:

@@ -16,9 +16,9 @@ from ropewalk.core.partition import Partition
 from ropewalk.errors import Damaged
 from ropewalk.runtime.partition.recovery import load_snapshot
 from ropewalk.runtime.replicas.audit import audit
-from ropewalk.storage.engine import Storage
-from ropewalk.storage.high_water_mark import Mark
-from ropewalk.storage.sqlite import FileMarker, SqliteEngine
+from ropewalk.storage.local.sqlite import FileMarker, SqliteEngine
+from ropewalk.storage.ports.engine import Storage
+from ropewalk.storage.ports.high_water_mark import Mark
 from ropewalk.testing.conformance.ports import payloads
 from tests.runtime.counter import counter
 

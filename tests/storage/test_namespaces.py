@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from ropewalk.errors import Rejected
-from ropewalk.storage.namespaces import FirstStart
+from ropewalk.storage.local.namespaces import FirstStart
 from ropewalk.storage.urls import open_engine
 
 

@@ -8,7 +8,7 @@ from ropewalk import open_engine, open_node
 from ropewalk.core.codec import confirmed_in
 from ropewalk.errors import Damaged
 from ropewalk.runtime.partition.calls import Bounds
-from ropewalk.storage.stream_failover import Course, Item, Kind, decode, encode, look
+from ropewalk.storage.failover.stream_failover import Course, Item, Kind, decode, encode, look
 from ropewalk.testing.conformance.ports import payloads
 from tests.runtime.partition.test_pipeline import SENT_AHEAD
 from tests.runtime.test_handles import COUNTERS, Add

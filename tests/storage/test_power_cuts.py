@@ -21,8 +21,8 @@ from ropewalk import open_node
 from ropewalk.core.lsm.sstable import file_number
 from ropewalk.errors import Damaged, NotAccepted, OutcomeUnknown
 from ropewalk.runtime.node.node import Node
-from ropewalk.storage import files, sqlite
-from ropewalk.storage.sqlite import SqliteEngine
+from ropewalk.storage.local import files, sqlite
+from ropewalk.storage.local.sqlite import SqliteEngine
 from tests.storage.journals import BOUNDS, Note, journals, noted
 from tests.storage.loop_disk import LoopDisk, loop_disk
 from tests.waiting import pause

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from ropewalk import open_engine, open_node
-from ropewalk.storage.files import FileSegmentStore, FolderLock
+from ropewalk.storage.local.files import FileSegmentStore, FolderLock
 from ropewalk.systems.payments.cards.tokens import open_key
 from tests.runtime.served import Add, counters
 

@@ -14,12 +14,12 @@ from ropewalk.core.codec import checksum
 from ropewalk.core.machine import Saved
 from ropewalk.errors import Damaged
 from ropewalk.runtime.partition.checkpoints import Checkpoints
-from ropewalk.storage.checksums import PIECE_BYTES, sums_of
-from ropewalk.storage.engine import Storage
-from ropewalk.storage.files import FileSegmentStore, FileSnapshots
-from ropewalk.storage.memory import MemoryLog, MemorySegmentStore
-from ropewalk.storage.segment_store import Blob, Sums, open_draft
-from ropewalk.storage.snapshots import read_snapshot, write_snapshot
+from ropewalk.storage.local.files import FileSegmentStore, FileSnapshots
+from ropewalk.storage.local.memory import MemoryLog, MemorySegmentStore
+from ropewalk.storage.ports.checksums import PIECE_BYTES, sums_of
+from ropewalk.storage.ports.engine import Storage
+from ropewalk.storage.ports.segment_store import Blob, Sums, open_draft
+from ropewalk.storage.ports.snapshots import read_snapshot, write_snapshot
 from ropewalk.systems.payments.ledger.layout import ACCOUNT, TRANSFER, ids_of, rows_of
 from ropewalk.systems.payments.ledger.ledger import Ledger
 from ropewalk.systems.payments.ledger.statuses import TransferStatus

@@ -6,7 +6,7 @@ import pytest
 
 from ropewalk.errors import OutcomeUnknown
 from ropewalk.net.resilience.outcomes import Unreachable
-from ropewalk.storage.shared_memory import MemoryRpcTransport, SharedMemory
+from ropewalk.storage.local.shared_memory import MemoryRpcTransport, SharedMemory
 from ropewalk.testing.conformance.ports import ENGINE_CHECKS, SHARED_CHECKS, EngineCheck
 
 

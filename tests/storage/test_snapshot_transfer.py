@@ -7,10 +7,10 @@ import pytest
 from ropewalk.core.chain import Position
 from ropewalk.core.machine import Saved
 from ropewalk.errors import Damaged, Rejected
-from ropewalk.storage import snapshot_transfer
-from ropewalk.storage.memory import MemorySegmentStore, MemorySnapshots
-from ropewalk.storage.shared_memory import MemoryRpcTransport
-from ropewalk.storage.snapshots import StoredSnapshots, copy_snapshot, read_snapshot, write_snapshot
+from ropewalk.storage.local.memory import MemorySegmentStore, MemorySnapshots
+from ropewalk.storage.local.shared_memory import MemoryRpcTransport
+from ropewalk.storage.ports.snapshots import StoredSnapshots, copy_snapshot, read_snapshot, write_snapshot
+from ropewalk.storage.transfer import snapshot_transfer
 from ropewalk.testing.virtual_time import run_virtual
 
 STATE = bytes(range(256)) * 40

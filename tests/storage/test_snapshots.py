@@ -9,8 +9,8 @@ import pytest
 from ropewalk.core.chain import Position
 from ropewalk.core.machine import Saved
 from ropewalk.errors import Damaged
-from ropewalk.storage.files import FileSegmentStore, FileSnapshots
-from ropewalk.storage.snapshots import check_blobs, read_blob_names, read_snapshot, write_snapshot
+from ropewalk.storage.local.files import FileSegmentStore, FileSnapshots
+from ropewalk.storage.ports.snapshots import check_blobs, read_blob_names, read_snapshot, write_snapshot
 
 SAVED = Saved({"accounts": b"a" * 100, "nothing": b""}, ["rows-1"])
 

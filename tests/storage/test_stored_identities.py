@@ -14,9 +14,9 @@ from ropewalk.app.data_tools.sql.system_mirror import SystemMirror
 from ropewalk.host.file_origin import FileOrigin
 from ropewalk.runtime.archive.layout import IDENTITY
 from ropewalk.runtime.archive.store import ArchiveStore
-from ropewalk.storage.backup_format import read_frames
-from ropewalk.storage.buckets import open_bucket
-from ropewalk.storage.identity import RECORD_FILE, DataIdentity, FolderRegister, Hold, identify, read_record
+from ropewalk.storage.local.identity import RECORD_FILE, DataIdentity, FolderRegister, Hold, identify, read_record
+from ropewalk.storage.transfer.backup_format import read_frames
+from ropewalk.storage.transfer.buckets import open_bucket
 
 SHOP = DataIdentity("00112233aabbccdd", "0123456789abcdef")
 COPY = replace(SHOP, branch="fedcba9876543210")

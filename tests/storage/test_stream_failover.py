@@ -6,8 +6,19 @@ from typing import Any
 import pytest
 
 from ropewalk.errors import Damaged
-from ropewalk.storage import stream_failover
-from ropewalk.storage.stream_failover import Acknowledge, Claim, Course, Head, Item, Kind, Phase, Step, decode, encode
+from ropewalk.storage.failover import stream_failover
+from ropewalk.storage.failover.stream_failover import (
+    Acknowledge,
+    Claim,
+    Course,
+    Head,
+    Item,
+    Kind,
+    Phase,
+    Step,
+    decode,
+    encode,
+)
 from tests.storage.relay_orders import CHECKS, Bounds, Orders
 
 SMALL = Bounds(records=4, segments=3, faults=2, takeovers=3)

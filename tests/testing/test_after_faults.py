@@ -12,8 +12,8 @@ from ropewalk.core.machine import NO_ID, Request
 from ropewalk.errors import NotAccepted
 from ropewalk.host.tasks import background_tasks
 from ropewalk.runtime.node.node import open_node
-from ropewalk.storage.log import LogRecord
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.shared_memory import SharedMemory
+from ropewalk.storage.ports.log import LogRecord
 from ropewalk.testing.cluster.fault_run import CLIENTS, FaultListener, Progress, Ran, run_on_nodes
 from ropewalk.testing.promises import Promise, State
 from ropewalk.testing.verdict import Violation

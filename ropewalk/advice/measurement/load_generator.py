@@ -16,7 +16,7 @@ from ropewalk import Applied, Entry, Service, open_node
 from ropewalk.errors import NotAccepted, OutcomeUnknown
 from ropewalk.host.tasks import open_tasks
 from ropewalk.runtime.node.node import Node
-from ropewalk.storage.engine import Engine
+from ropewalk.storage.ports.engine import Engine
 
 _WARM_S: Final = 0.2
 """Warm-up time, not measured: the first records of a new log take longer."""

@@ -18,7 +18,7 @@ from ropewalk.host.tasks import open_tasks
 from ropewalk.net.security.local_key import announced_key
 from ropewalk.net.urls import is_local_host
 from ropewalk.runtime.node.node import Node
-from ropewalk.storage.engine import Engine
+from ropewalk.storage.ports.engine import Engine
 
 if TYPE_CHECKING:
     from ropewalk.http.application import Edge

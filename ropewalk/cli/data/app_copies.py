@@ -32,7 +32,7 @@ from ropewalk.errors import reason_of, sentence
 from ropewalk.extras import POSTGRESQL, install_command
 from ropewalk.net.urls import without_password
 from ropewalk.runtime.service.operations import BYTES
-from ropewalk.storage.backup_format import PIECE_BYTES, read_frames
+from ropewalk.storage.transfer.backup_format import PIECE_BYTES, read_frames
 
 T = TypeVar("T")
 

@@ -21,7 +21,7 @@ from ropewalk.runtime.archive.audit import AuditedTimeline, audit_timeline
 from ropewalk.runtime.archive.layout import EPOCH, IDENTITY, format_time
 from ropewalk.runtime.archive.store import ArchiveStore
 from ropewalk.runtime.archive.timeline_writer import CAUSES
-from ropewalk.storage.buckets import open_bucket
+from ropewalk.storage.transfer.buckets import open_bucket
 
 key_option: Final = click.option(
     "--access",

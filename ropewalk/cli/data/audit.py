@@ -28,9 +28,9 @@ from ropewalk.errors import Damaged, Rejected, RopewalkError, reason_of
 from ropewalk.runtime.partition.recovery import missing_partitions
 from ropewalk.runtime.replicas.audit import Audited, audited_missing, missing_after_splits, older_partitions
 from ropewalk.runtime.replicas.audit import audit as audit_partition
-from ropewalk.storage.engine import Storage
-from ropewalk.storage.sqlite import SqliteEngine, partitions_in
-from ropewalk.storage.start_stamps import lost_services, missed_starts, older_among
+from ropewalk.storage.local.sqlite import SqliteEngine, partitions_in
+from ropewalk.storage.local.start_stamps import lost_services, missed_starts, older_among
+from ropewalk.storage.ports.engine import Storage
 
 
 class _Folder(click.Path):

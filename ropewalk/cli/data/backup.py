@@ -27,7 +27,7 @@ from ropewalk.errors import Damaged, Rejected, reason_of, sentence
 from ropewalk.host.folders import sync_path
 from ropewalk.net.urls import without_password
 from ropewalk.runtime.service.operations import BYTES
-from ropewalk.storage.backup_format import MAGIC, PIECE_BYTES, Content, Head, Part, read_frames
+from ropewalk.storage.transfer.backup_format import MAGIC, PIECE_BYTES, Content, Head, Part, read_frames
 
 
 class BackedUp(msgspec.Struct, frozen=True):

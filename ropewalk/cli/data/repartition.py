@@ -20,7 +20,7 @@ from ropewalk.runtime.backups.restore import settled
 from ropewalk.runtime.replicas.partition_count import ADOPTS_PARTITIONS
 from ropewalk.runtime.service.handles import ServiceHandle
 from ropewalk.runtime.service.service import Service
-from ropewalk.storage.memory import MemorySegmentStore
+from ropewalk.storage.local.memory import MemorySegmentStore
 
 
 class Program(NamedTuple):

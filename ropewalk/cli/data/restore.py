@@ -42,11 +42,11 @@ from ropewalk.runtime.archive.replacement import Replacement, new_replacement, r
 from ropewalk.runtime.backups.restore import read_backup, restore_divided
 from ropewalk.runtime.backups.restore import restore as restore_whole
 from ropewalk.runtime.service.service import Service
-from ropewalk.storage.backup_format import Frame, Head, Records
-from ropewalk.storage.buckets import Bucket, FolderBucket, open_bucket
-from ropewalk.storage.engine import Engine
-from ropewalk.storage.identity import Hold, new_id, register_of, update_record
+from ropewalk.storage.local.identity import Hold, new_id, register_of, update_record
+from ropewalk.storage.ports.engine import Engine
 from ropewalk.storage.postgresql.instances import held_instance
+from ropewalk.storage.transfer.backup_format import Frame, Head, Records
+from ropewalk.storage.transfer.buckets import Bucket, FolderBucket, open_bucket
 from ropewalk.storage.urls import folder_of, open_engine
 
 _READ_BYTES: Final = 1_048_576

@@ -43,8 +43,8 @@ from ropewalk.runtime.partition.local import lead
 from ropewalk.runtime.partition.recovery import recover, shape_of
 from ropewalk.runtime.partition.writer import Identity
 from ropewalk.runtime.service.service import Service
-from ropewalk.storage.backup_format import Head
-from ropewalk.storage.engine import Engine, Storage
+from ropewalk.storage.ports.engine import Engine, Storage
+from ropewalk.storage.transfer.backup_format import Head
 
 _APPEND_S: Final = 15.0
 """How long a failed append is retried. The engine's servers may have to elect a leader."""

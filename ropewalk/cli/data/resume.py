@@ -13,8 +13,8 @@ from ropewalk.cli_toolkit.client import client_options, json_with, open_command_
 from ropewalk.cli_toolkit.terminal import reporting
 from ropewalk.errors import Rejected
 from ropewalk.net.urls import without_password
-from ropewalk.storage.identity import FolderRegister, IdentityRegister, register_of, resume_all
-from ropewalk.storage.sqlite import partitions_in
+from ropewalk.storage.local.identity import FolderRegister, IdentityRegister, register_of, resume_all
+from ropewalk.storage.local.sqlite import partitions_in
 from ropewalk.storage.urls import folder_of, open_engine
 
 

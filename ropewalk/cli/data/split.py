@@ -39,9 +39,9 @@ from ropewalk.runtime.replicas.stored_companions import with_stored_companions
 from ropewalk.runtime.service.handles import ServiceHandle
 from ropewalk.runtime.service.online_split import SplitRequest
 from ropewalk.runtime.service.service import Service
-from ropewalk.storage.files import exchange
-from ropewalk.storage.identity import FolderRegister, update_record
-from ropewalk.storage.sqlite import SqliteEngine, open_folder, partitions_in
+from ropewalk.storage.local.files import exchange
+from ropewalk.storage.local.identity import FolderRegister, update_record
+from ropewalk.storage.local.sqlite import SqliteEngine, open_folder, partitions_in
 
 _SETTLE_S = 60.0
 _LOOK_S = 0.02

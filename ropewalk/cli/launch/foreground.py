@@ -53,10 +53,10 @@ from ropewalk.startup.garbage_collector import short_collections
 from ropewalk.startup.nodes import configured_engine, prepare_node
 from ropewalk.startup.options import OPTIONS, NodeOptions, resolve_options
 from ropewalk.startup.process import dedicate_process, exported_metrics, liveness_check, telemetry
-from ropewalk.storage.cache_budget import set_cache_budget
-from ropewalk.storage.engine import Engine
+from ropewalk.storage.local.sqlite import partitions_in
+from ropewalk.storage.ports.cache_budget import set_cache_budget
+from ropewalk.storage.ports.engine import Engine
 from ropewalk.storage.postgresql.instances import held_instance
-from ropewalk.storage.sqlite import partitions_in
 from ropewalk.storage.urls import folder_of, open_engine
 
 CONSOLE: Final = CONSOLE_VARIABLE

@@ -35,7 +35,7 @@ from ropewalk.host.ports import claim_port, claim_ports
 from ropewalk.http.clients.httpx_clients import API_KEY_VARIABLE, WITHOUT_KEY, async_http_client
 from ropewalk.net.security.access_files import is_access_secret
 from ropewalk.net.security.access_folder import AccessFolder
-from ropewalk.storage.cache_budget import resolve_cache_mb
+from ropewalk.storage.ports.cache_budget import resolve_cache_mb
 
 if TYPE_CHECKING:
     from ropewalk.storage.nats.local_servers import LocalServers
@@ -192,7 +192,7 @@ async def engine_in(folder: Path, count: int) -> AsyncIterator[str]:
 @asynccontextmanager
 async def _running_servers(folder: Path, count: int, port: int) -> "AsyncIterator[tuple[LocalServers, _Ports]]":
     # Imported here: its client is an extra.
-    from ropewalk.storage.files import FolderLock
+    from ropewalk.storage.local.files import FolderLock
     from ropewalk.storage.nats.local_servers import LocalServers, Ports
 
     with ExitStack() as stack:

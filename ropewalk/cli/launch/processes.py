@@ -17,7 +17,7 @@ from ropewalk.cli.launch.supervisor import run_once
 from ropewalk.errors import NotAccepted
 from ropewalk.host.signals import cancelled_by, unhandled
 from ropewalk.host.tasks import background_tasks
-from ropewalk.storage.run_folders import run_folder
+from ropewalk.storage.local.run_folders import run_folder
 
 _AS_HERE: Final[Mapping[str, str]] = {}
 

@@ -45,7 +45,7 @@ from ropewalk.runtime.replicas.stored_companions import with_stored_companions
 from ropewalk.runtime.replicas.worker import Stage, Worker
 from ropewalk.runtime.service.extensions import SITE
 from ropewalk.runtime.service.service import Service
-from ropewalk.storage.files import FolderLock, usable
+from ropewalk.storage.local.files import FolderLock, usable
 from ropewalk.storage.urls import folder_of, is_shared
 
 LOG = logging.getLogger("ropewalk")

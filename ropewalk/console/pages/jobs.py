@@ -39,7 +39,7 @@ from ropewalk.coordination.workflows.schedules import run_id_of
 from ropewalk.coordination.workflows.timeline import RUN_STATES
 from ropewalk.http.problems import not_found
 from ropewalk.observability.tracebacks import users_frames_first
-from ropewalk.storage.read_levels import ANY_STALENESS
+from ropewalk.storage.ports.read_levels import ANY_STALENESS
 
 _RETRYING: Final = "retrying"
 """The filter for work that has failed and will try again. It is no stored state."""

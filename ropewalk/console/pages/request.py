@@ -27,7 +27,7 @@ from ropewalk.core.callers import Caller
 from ropewalk.http.companions import ask_as
 from ropewalk.http.problems import Problem, bad_request, not_found
 from ropewalk.runtime.node.node import Node
-from ropewalk.storage.read_levels import ANY_STALENESS
+from ropewalk.storage.ports.read_levels import ANY_STALENESS
 
 _CURSORS: Final = "console-cursors"
 _HIDDEN_CURSORS_MAX: Final = 5_000

@@ -17,7 +17,7 @@ from ropewalk.console.pages.traces import TRACE_ID
 from ropewalk.core.callers import Caller
 from ropewalk.errors import RopewalkError
 from ropewalk.runtime.node.node import Node
-from ropewalk.storage.read_levels import ANY_STALENESS
+from ropewalk.storage.ports.read_levels import ANY_STALENESS
 
 
 async def show(desk: Desk, asked: Asked) -> Shown:

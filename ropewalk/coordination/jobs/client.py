@@ -41,7 +41,7 @@ from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.service.handles import PartitionHandle, ServiceHandle
 from ropewalk.runtime.service.operations import DEADLINE_PARAMETER
-from ropewalk.storage.read_levels import ANY_STALENESS, STRONG, ReadLevel
+from ropewalk.storage.ports.read_levels import ANY_STALENESS, STRONG, ReadLevel
 
 SUFFIX: Final = "-jobs"
 

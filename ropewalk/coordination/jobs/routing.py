@@ -28,7 +28,7 @@ from ropewalk.host.tasks import open_tasks
 from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority
 from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.service.handles import PartitionHandle, ServiceHandle
-from ropewalk.storage.read_levels import ANY_STALENESS, STRONG, ReadLevel
+from ropewalk.storage.ports.read_levels import ANY_STALENESS, STRONG, ReadLevel
 
 T = TypeVar("T")
 

@@ -48,9 +48,9 @@ from ropewalk.runtime.service.extensions import (
 )
 from ropewalk.runtime.service.retained_data import INVENTORY
 from ropewalk.runtime.service.service import Companion, Service
-from ropewalk.storage.event_history import UNTIL_READ
-from ropewalk.storage.read_levels import ANY_STALENESS
-from ropewalk.storage.segment_store import open_store
+from ropewalk.storage.indexes.event_history import UNTIL_READ
+from ropewalk.storage.ports.read_levels import ANY_STALENESS
+from ropewalk.storage.ports.segment_store import open_store
 
 LOG = logging.getLogger("ropewalk")
 

@@ -10,8 +10,8 @@ from ropewalk.coordination.locks.routes import OPERATIONS
 from ropewalk.core.machine import Machine
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.runtime.service.service import Service
-from ropewalk.storage.event_history import UNTIL_READ
-from ropewalk.storage.segment_store import SegmentStore
+from ropewalk.storage.indexes.event_history import UNTIL_READ
+from ropewalk.storage.ports.segment_store import SegmentStore
 
 
 def coordination_of(partitions: int) -> Service:

@@ -53,7 +53,7 @@ from ropewalk.runtime.service.extensions import MAY_BEGIN_EMPTY, ExtensionKey, e
 from ropewalk.runtime.service.handles import PartitionHandle, ServiceHandle
 from ropewalk.runtime.service.retained_data import INVENTORY, expiring_values
 from ropewalk.runtime.service.service import Companion, Service
-from ropewalk.storage.event_history import UNTIL_READ
+from ropewalk.storage.indexes.event_history import UNTIL_READ
 
 SAGAS: Final = ExtensionKey[Sequence[Saga]]("sagas", default=())
 """The saga definitions of a service."""

@@ -28,7 +28,7 @@ from ropewalk.http.companions import ANYBODY
 from ropewalk.runtime.calls.placed_partition import replica_of
 from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.service.handles import PartitionHandle, ServiceHandle
-from ropewalk.storage.read_levels import ANY_STALENESS
+from ropewalk.storage.ports.read_levels import ANY_STALENESS
 
 IsGone = Callable[[], Awaitable[bool]]
 """A check whether a waiting worker has disconnected. A task leased to it would idle until expiry."""

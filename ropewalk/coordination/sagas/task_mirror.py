@@ -33,7 +33,7 @@ from ropewalk.observability.traces import told_headers, traces_all
 from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.service.extensions import ExtensionKey
 from ropewalk.runtime.service.handles import FeedPage, PartitionHandle, Queries, ServiceHandle
-from ropewalk.storage.read_levels import ANY_STALENESS
+from ropewalk.storage.ports.read_levels import ANY_STALENESS
 
 T = TypeVar("T")
 

@@ -50,7 +50,7 @@ from ropewalk.runtime.service.handles import ServiceHandle
 from ropewalk.runtime.service.operations import WRITE_PARAMETERS, Operation
 from ropewalk.runtime.service.retained_data import INVENTORY, expiring_values
 from ropewalk.runtime.service.service import Service
-from ropewalk.storage.event_history import UNTIL_READ
+from ropewalk.storage.indexes.event_history import UNTIL_READ
 
 T = TypeVar("T", bound=Identified)
 

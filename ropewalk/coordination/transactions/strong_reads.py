@@ -23,7 +23,7 @@ from ropewalk.errors import NotAccepted
 from ropewalk.runtime.service.extensions import READ_DECIDED
 from ropewalk.runtime.service.handles import PartitionHandle, ReadAnswer, ServiceHandle
 from ropewalk.runtime.service.service import Service
-from ropewalk.storage.read_levels import STRONG, AtLeast, ReadLevel
+from ropewalk.storage.ports.read_levels import STRONG, AtLeast, ReadLevel
 
 
 def coordinates(service: Service) -> bool:

@@ -78,8 +78,8 @@ from ropewalk.runtime.service.extensions import ExtensionKey, extend
 from ropewalk.runtime.service.handles import PartitionHandle, ServiceHandle
 from ropewalk.runtime.service.retained_data import INVENTORY, RetainedData, expiring_values
 from ropewalk.runtime.service.service import Companion, Service
-from ropewalk.storage.event_history import UNTIL_READ
-from ropewalk.storage.read_levels import ANY_STALENESS
+from ropewalk.storage.indexes.event_history import UNTIL_READ
+from ropewalk.storage.ports.read_levels import ANY_STALENESS
 
 LOG = logging.getLogger("ropewalk")
 

@@ -39,7 +39,7 @@ from ropewalk.observability.metrics import SubscriberMetrics
 from ropewalk.observability.traces import context_in
 from ropewalk.runtime.calls.ordered_delivery import deliver_in_order
 from ropewalk.runtime.service.handles import ServiceHandle
-from ropewalk.storage.read_levels import STRONG
+from ropewalk.storage.ports.read_levels import STRONG
 
 LOG = logging.getLogger("ropewalk")
 

@@ -34,7 +34,7 @@ from ropewalk.runtime.service.extensions import INTERNAL_EVENTS, extend
 from ropewalk.runtime.service.handles import ServiceHandle
 from ropewalk.runtime.service.retained_data import INVENTORY, RetainedData
 from ropewalk.runtime.service.service import Companion, Service
-from ropewalk.storage.event_history import UNTIL_READ
+from ropewalk.storage.indexes.event_history import UNTIL_READ
 
 _ALL_NETWORKS: Final = ("0.0.0.0/0", "::/0")
 _NO: Final = ("0", "false", "no", "off")

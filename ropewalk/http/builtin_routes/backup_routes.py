@@ -1,6 +1,6 @@
 """The HTTP operation that streams an online backup of a service and its companions.
 
-    POST /backup ──► application/octet-stream: a backup as `ropewalk.storage.backup_format` describes
+    POST /backup ──► application/octet-stream: a backup as `ropewalk.storage.transfer.backup_format` describes
 
 With a `StepRequest` as its JSON body, it returns a step, or a full backup if the log does not continue from there.
 With a `SnapshotsRequest`, it returns only some services.
@@ -26,7 +26,7 @@ from ropewalk.http.requests import body_of, is_closing
 from ropewalk.runtime.backups.backup import Backup, open_snapshots, open_step_or_backup
 from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.service.operations import BYTES, Operation
-from ropewalk.storage.backup_format import SnapshotsRequest, StepRequest
+from ropewalk.storage.transfer.backup_format import SnapshotsRequest, StepRequest
 
 
 class _Streamed(Response):

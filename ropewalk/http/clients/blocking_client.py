@@ -26,7 +26,7 @@ from ropewalk.http.clients.client import ServiceClient, connect
 from ropewalk.http.clients.httpx_clients import ApiKey
 from ropewalk.http.endpoints import Endpoint
 from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority
-from ropewalk.storage.read_levels import STRONG, ReadLevel
+from ropewalk.storage.ports.read_levels import STRONG, ReadLevel
 
 A = TypeVar("A")
 B = TypeVar("B", bound=msgspec.Struct)

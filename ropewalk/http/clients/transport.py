@@ -59,7 +59,7 @@ from ropewalk.net.urls import without_password
 from ropewalk.observability.traces import answered, calling, start_call
 from ropewalk.runtime.partition.resilience_metrics import RESILIENCE
 from ropewalk.runtime.service.operations import DEADLINE, IDEMPOTENCY_KEY, JSON, TOKEN
-from ropewalk.storage.read_levels import STRONG, AtLeast, ReadLevel, Stale
+from ropewalk.storage.ports.read_levels import STRONG, AtLeast, ReadLevel, Stale
 
 R = TypeVar("R")
 

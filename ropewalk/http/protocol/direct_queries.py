@@ -37,7 +37,7 @@ from ropewalk.http.protocol.direct_requests import (
 )
 from ropewalk.runtime.calls.read_dispatch import ReadDispatch, ReadOutcomes
 from ropewalk.runtime.service.handles import PartitionHandle
-from ropewalk.storage.read_levels import STRONG, ReadLevel
+from ropewalk.storage.ports.read_levels import STRONG, ReadLevel
 
 _TERM_HEADERS: Final = (*TERM_HEADERS, TOKEN_HEADER, b"accept")
 

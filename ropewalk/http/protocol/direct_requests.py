@@ -36,7 +36,7 @@ from ropewalk.runtime.service.arguments import as_logged_caller
 from ropewalk.runtime.service.guard import Guard
 from ropewalk.runtime.service.handles import PartitionHandle, ServiceHandle
 from ropewalk.runtime.service.operations import DEADLINE, JSON, PRIORITY, STAMP, TOKEN
-from ropewalk.storage.read_levels import ReadLevel
+from ropewalk.storage.ports.read_levels import ReadLevel
 
 UNUSUAL_HEADERS: Final = BROWSER_HEADERS | {b"transfer-encoding", b"expect", b"traceparent", b"if-match"}
 """A request with one of these headers is left to the application."""

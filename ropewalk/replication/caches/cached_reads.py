@@ -30,7 +30,7 @@ from ropewalk.host.tasks import Tasks
 from ropewalk.replication.caches.invalidation import InvalidationListener
 from ropewalk.storage.caches.memory import MemoryCache
 from ropewalk.storage.caches.port import Cache
-from ropewalk.storage.change_log import Mark
+from ropewalk.storage.indexes.change_log import Mark
 
 LOG = logging.getLogger("ropewalk")
 

@@ -25,8 +25,8 @@ from ropewalk.http.router import Router
 from ropewalk.replication.caches.limits import SUBJECTS_READ_MAX
 from ropewalk.runtime.service.event_feeds import discover_partitions
 from ropewalk.runtime.service.handles import PartitionHandle, ServiceHandle
-from ropewalk.storage.change_log import START, Mark
-from ropewalk.storage.read_levels import STRONG
+from ropewalk.storage.indexes.change_log import START, Mark
+from ropewalk.storage.ports.read_levels import STRONG
 
 
 def subject_of(event: Event) -> Iterable[str]:

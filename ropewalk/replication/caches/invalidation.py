@@ -22,7 +22,7 @@ from ropewalk.http.reverse_proxy import ForwardedRequest, Forwarder
 from ropewalk.net.urls import without_password
 from ropewalk.replication.caches.changes import News, mark_of, text_of
 from ropewalk.replication.caches.limits import AGE_MAX_S, LISTEN_S
-from ropewalk.storage.change_log import START, Change, Changes, Mark
+from ropewalk.storage.indexes.change_log import START, Change, Changes, Mark
 
 _AGAIN_S: Final = 0.1
 _WAIT_S: Final = 2.0

@@ -23,7 +23,7 @@ from ropewalk.replication.sites.changes import ASK_VERSIONS, site_of
 from ropewalk.replication.sites.versions import Version, seen_of
 from ropewalk.runtime.service.arguments import RequestId, as_request_id
 from ropewalk.runtime.service.handles import Reply, ServiceHandle, Types
-from ropewalk.storage.read_levels import STRONG, ReadLevel
+from ropewalk.storage.ports.read_levels import STRONG, ReadLevel
 
 
 class VersionView(msgspec.Struct, frozen=True):

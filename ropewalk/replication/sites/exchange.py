@@ -43,7 +43,7 @@ from ropewalk.replication.sites.signatures import Gathered, proven_seals, with_o
 from ropewalk.replication.sites.state_transfer import StateTransfers
 from ropewalk.replication.sites.value_schema import ValueSchema
 from ropewalk.runtime.service.handles import PartitionHandle, ServiceHandle
-from ropewalk.storage.read_levels import ANY_STALENESS
+from ropewalk.storage.ports.read_levels import ANY_STALENESS
 
 Given = Callable[[ServiceHandle, str, Sequence[bytes]], Awaitable[None]]
 """A hook called with the node, a peer's name, and the changes about to be sent to it (none for a whole state)."""

@@ -16,7 +16,7 @@ from ropewalk.core.codec import decode_value
 from ropewalk.replication.sites.changes import ASK_KNOWN, Arrival, Known
 from ropewalk.replication.sites.merge import arrive
 from ropewalk.runtime.service.handles import PartitionHandle
-from ropewalk.storage.read_levels import ANY_STALENESS
+from ropewalk.storage.ports.read_levels import ANY_STALENESS
 
 _HEARD: Final = "heard:"
 """The prefix of a stored name. It keeps the position in that incarnation's real feed untouched."""

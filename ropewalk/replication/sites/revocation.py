@@ -17,7 +17,7 @@ from ropewalk.replication.sites.changes import ASK_REVOKED, Revoked
 from ropewalk.replication.sites.exchange import Exchange
 from ropewalk.replication.sites.merge import submit
 from ropewalk.runtime.service.handles import ServiceHandle
-from ropewalk.storage.read_levels import ANY_STALENESS
+from ropewalk.storage.ports.read_levels import ANY_STALENESS
 
 
 async def revoke(exchange: Exchange, node: ServiceHandle, listed: bytes) -> None:

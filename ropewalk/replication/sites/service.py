@@ -59,8 +59,8 @@ from ropewalk.runtime.service.extensions import ACCESS_REFUSAL, AT_SITE, INTERNA
 from ropewalk.runtime.service.handles import ServiceHandle
 from ropewalk.runtime.service.operations import BYTES
 from ropewalk.runtime.service.service import Companion, Service
-from ropewalk.storage.event_history import EventsKept
-from ropewalk.storage.segment_store import SegmentStore
+from ropewalk.storage.indexes.event_history import EventsKept
+from ropewalk.storage.ports.segment_store import SegmentStore
 
 SECRET: Final = "ROPEWALK_SITES_SECRET"
 """The environment variable with the shared secret of all sites."""

@@ -50,10 +50,10 @@ from ropewalk.runtime.backups.backup import CannotResume, complete_cut, open_bac
 from ropewalk.runtime.calls.placed_partition import PlacedPartition
 from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.service.extensions import AFTER_ARCHIVE
-from ropewalk.storage.backup_format import Records
-from ropewalk.storage.buckets import Bucket, BucketUnusable, open_bucket
-from ropewalk.storage.engine import Engine
-from ropewalk.storage.identity import RECORD_FILE, ServiceRecord, identify, register_of, update_record
+from ropewalk.storage.local.identity import RECORD_FILE, ServiceRecord, identify, register_of, update_record
+from ropewalk.storage.ports.engine import Engine
+from ropewalk.storage.transfer.backup_format import Records
+from ropewalk.storage.transfer.buckets import Bucket, BucketUnusable, open_bucket
 
 LOG = logging.getLogger("ropewalk")
 

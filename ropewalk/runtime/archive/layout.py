@@ -29,7 +29,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from ropewalk.core.codec import checksum
 from ropewalk.core.consistent_cut import Reached
 from ropewalk.host.system import random_bytes
-from ropewalk.storage.backup_format import Head
+from ropewalk.storage.transfer.backup_format import Head
 
 FORMAT: Final = 1
 IDENTITY: Final = "ropewalk-archive.json"

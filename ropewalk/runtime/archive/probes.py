@@ -8,7 +8,7 @@ from contextlib import suppress
 from ropewalk.errors import RopewalkError
 from ropewalk.host.system import random_bytes
 from ropewalk.runtime.archive.layout import IDENTITY, PROBE
-from ropewalk.storage.buckets import Bucket, BucketUnusable
+from ropewalk.storage.transfer.buckets import Bucket, BucketUnusable
 
 
 async def try_operations(bucket: Bucket) -> None:

@@ -23,9 +23,9 @@ from ropewalk.runtime.archive.layout import Base, BaseId, File, Moment, Run, fil
 from ropewalk.runtime.archive.limits import ARCHIVE_IDLE_STEP_S
 from ropewalk.runtime.archive.store import ArchiveStore, Timeline
 from ropewalk.runtime.archive.timeline_writer import CLOCK_JUMP_NS
-from ropewalk.storage.backup_format import Content, End, Frame, Part, Piece, Records
-from ropewalk.storage.buckets import Bucket
-from ropewalk.storage.identity import DataIdentity
+from ropewalk.storage.local.identity import DataIdentity
+from ropewalk.storage.transfer.backup_format import Content, End, Frame, Part, Piece, Records
+from ropewalk.storage.transfer.buckets import Bucket
 
 _ALIVE_NS: Final = 2 * ARCHIVE_IDLE_STEP_S * 10**9
 """How long after its last step a timeline's writer may still have run."""

@@ -23,9 +23,9 @@ from ropewalk.errors import Rejected
 from ropewalk.host.system import now_ns
 from ropewalk.runtime.archive.layout import REPLACED
 from ropewalk.runtime.node.system_services import has_system_service
-from ropewalk.storage.buckets import Bucket
-from ropewalk.storage.engine import Engine, InspectableEngine
-from ropewalk.storage.identity import read_record, register_of
+from ropewalk.storage.local.identity import read_record, register_of
+from ropewalk.storage.ports.engine import Engine, InspectableEngine
+from ropewalk.storage.transfer.buckets import Bucket
 
 LOG = logging.getLogger("ropewalk")
 

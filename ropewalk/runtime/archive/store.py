@@ -33,7 +33,7 @@ from ropewalk.runtime.archive.layout import (
     Step,
 )
 from ropewalk.runtime.archive.probes import ignores_conditions
-from ropewalk.storage.buckets import Bucket
+from ropewalk.storage.transfer.buckets import Bucket
 
 T = TypeVar("T")
 R = TypeVar("R")

@@ -37,8 +37,8 @@ from ropewalk.runtime.backups.backup import (
 )
 from ropewalk.runtime.calls.placed_partition import PlacedPartition
 from ropewalk.runtime.node.node import Node
-from ropewalk.storage.backup_format import PIECE_BYTES, Content, Frame, Piece, Records, positions_of
-from ropewalk.storage.snapshots import blobs_of
+from ropewalk.storage.ports.snapshots import blobs_of
+from ropewalk.storage.transfer.backup_format import PIECE_BYTES, Content, Frame, Piece, Records, positions_of
 
 LOG = logging.getLogger("ropewalk")
 

@@ -45,7 +45,9 @@ from ropewalk.runtime.calls.placed_partition import PlacedPartition
 from ropewalk.runtime.cluster.backup_sources import RemotePart, StoredPart
 from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.service.extensions import BACKUP_BLOBS, BACKUP_OMITS, IS_APP
-from ropewalk.storage.backup_format import (
+from ropewalk.storage.blobs.port import BlobRef, BlobStore
+from ropewalk.storage.ports.engine import Storage
+from ropewalk.storage.transfer.backup_format import (
     FORMAT,
     FORMAT_WITH_BLOBS,
     PIECE_BYTES,
@@ -61,8 +63,6 @@ from ropewalk.storage.backup_format import (
     SnapshotsRequest,
     StepRequest,
 )
-from ropewalk.storage.blobs.port import BlobRef, BlobStore
-from ropewalk.storage.engine import Storage
 
 _POLL_S: Final = 0.05
 """How often a waiting step looks for new records."""

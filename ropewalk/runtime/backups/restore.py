@@ -41,10 +41,8 @@ from ropewalk.runtime.replicas.stored_companions import with_stored_companions
 from ropewalk.runtime.service.extensions import MAY_BEGIN_EMPTY
 from ropewalk.runtime.service.handles import ServiceHandle
 from ropewalk.runtime.service.service import Service
-from ropewalk.storage.backup_format import Content, End, Frame, Head, Part, PartitionAt, Piece, Records, read_frames
 from ropewalk.storage.blobs.files import FileBlobs
-from ropewalk.storage.engine import Engine, InspectableEngine, Storage
-from ropewalk.storage.identity import (
+from ropewalk.storage.local.identity import (
     DataIdentity,
     DataRecord,
     ServiceRecord,
@@ -53,10 +51,22 @@ from ropewalk.storage.identity import (
     register_of,
     update_record,
 )
-from ropewalk.storage.log import BulkLog
-from ropewalk.storage.roster import LeasingEngine
-from ropewalk.storage.snapshots import copy_snapshot, read_stored
-from ropewalk.storage.sqlite import SqliteEngine, open_folder
+from ropewalk.storage.local.roster import LeasingEngine
+from ropewalk.storage.local.sqlite import SqliteEngine, open_folder
+from ropewalk.storage.ports.engine import Engine, InspectableEngine, Storage
+from ropewalk.storage.ports.log import BulkLog
+from ropewalk.storage.ports.snapshots import copy_snapshot, read_stored
+from ropewalk.storage.transfer.backup_format import (
+    Content,
+    End,
+    Frame,
+    Head,
+    Part,
+    PartitionAt,
+    Piece,
+    Records,
+    read_frames,
+)
 
 F = TypeVar("F", bound=Frame)
 

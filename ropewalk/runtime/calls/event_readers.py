@@ -20,7 +20,7 @@ from ropewalk.host.retry_loops import retry
 from ropewalk.runtime.calls.inspections import Inspection
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.service.handles import PartitionHandle, ServiceHandle
-from ropewalk.storage.event_history import History
+from ropewalk.storage.indexes.event_history import History
 
 WEBHOOK: Final = "webhook:"
 """The prefix of a webhook endpoint's name as a reader."""

@@ -41,7 +41,7 @@ from ropewalk.runtime.service.handles import (
     ReadOutcome,
     UnfinishedRead,
 )
-from ropewalk.storage.read_levels import ANY_STALENESS, STRONG, AtLeast, ReadLevel, Stale, Strong
+from ropewalk.storage.ports.read_levels import ANY_STALENESS, STRONG, AtLeast, ReadLevel, Stale, Strong
 
 T = TypeVar("T")
 

@@ -22,7 +22,7 @@ from ropewalk.runtime.calls.placed_partition import PlacedPartition, level_at, r
 from ropewalk.runtime.calls.remote_partition import RemotePartition
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.service.handles import PartitionHandle, ReadAnswer, ReadOutcome, UnfinishedRead, separate_reads
-from ropewalk.storage.read_levels import ReadLevel
+from ropewalk.storage.ports.read_levels import ReadLevel
 
 ReadOutcomes = Sequence[tuple[int, ReadAnswer | Exception]]
 """The numbers and outcomes of queries that have just ended."""

@@ -44,7 +44,7 @@ from ropewalk.observability.traces import contexts_of
 from ropewalk.runtime.calls import leader_protocol as wire
 from ropewalk.runtime.calls.remote_snapshots import read_remote_snapshot
 from ropewalk.runtime.service.handles import Answers, FeedPage, ReadAnswer, ReadOutcome, separate_reads
-from ropewalk.storage.read_levels import ANY_STALENESS, STRONG, AtLeast, ReadLevel, Stale, Strong
+from ropewalk.storage.ports.read_levels import ANY_STALENESS, STRONG, AtLeast, ReadLevel, Stale, Strong
 
 T = TypeVar("T")
 

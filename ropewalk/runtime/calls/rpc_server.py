@@ -39,7 +39,7 @@ from ropewalk.runtime.partition.calls import Overloaded
 from ropewalk.runtime.partition.leader import NotLeading
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.service.handles import Answers, PartitionHandle, ReadAnswer, ServiceHandle, UnfinishedRead
-from ropewalk.storage.read_levels import STRONG, AtLeast, ReadLevel, Stale
+from ropewalk.storage.ports.read_levels import STRONG, AtLeast, ReadLevel, Stale
 
 LOG = logging.getLogger("ropewalk")
 

@@ -22,11 +22,11 @@ from ropewalk.core.limits import READ_RECORDS_MAX
 from ropewalk.errors import Damaged, NotAccepted, OutcomeUnknown, RopewalkError, sentence
 from ropewalk.runtime.cluster.pins import PinHandler, Pins, RemotePin
 from ropewalk.runtime.cluster.replica_calls import ReplicaCalls
-from ropewalk.storage.backup_format import PIECE_BYTES, Content, End, Frame, Piece, Records
-from ropewalk.storage.engine import Storage
-from ropewalk.storage.log import Log, SharedLog, Trimmed
-from ropewalk.storage.segment_store import Blob, open_blob
-from ropewalk.storage.snapshots import read_stored
+from ropewalk.storage.ports.engine import Storage
+from ropewalk.storage.ports.log import Log, SharedLog, Trimmed
+from ropewalk.storage.ports.segment_store import Blob, open_blob
+from ropewalk.storage.ports.snapshots import read_stored
+from ropewalk.storage.transfer.backup_format import PIECE_BYTES, Content, End, Frame, Piece, Records
 
 T = TypeVar("T")
 

@@ -2,7 +2,7 @@
 
     held ──`ropewalk resume`──► resuming ──the archive is marked──► work begins ──timers are released──► running
 
-The state is stored (`ropewalk.storage.identity`), and only the processes of held data poll it. Each of them takes all
+The state is stored (`ropewalk.storage.local.identity`), and only the processes of held data poll it. Each of them takes all
 steps, which are idempotent. So a resumption also works while no node runs, and survives a crash.
 
 Promise:    held data begins no background work. Resumed data begins none before its archive has disowned the
@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from ropewalk.core.attention import Finding
 from ropewalk.errors import NotAccepted, Rejected, RopewalkError, sentence
 from ropewalk.host.system import now_ns
-from ropewalk.storage.identity import (
+from ropewalk.storage.local.identity import (
     DataIdentity,
     DataRecord,
     Hold,

@@ -13,7 +13,7 @@ from ropewalk.errors import NotAccepted
 from ropewalk.host.capacity import open_descriptors
 from ropewalk.host.open_files import open_files_max
 from ropewalk.runtime.cluster.handle import Cluster
-from ropewalk.storage.engine import Engine
+from ropewalk.storage.ports.engine import Engine
 
 _TOPIC: Final = "headroom"
 _ROUNDS: Final = 20

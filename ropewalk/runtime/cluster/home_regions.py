@@ -23,7 +23,7 @@ from ropewalk.core.placement import Roster
 from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.runtime.cluster.fast_failover import obstacle, server_regions
 from ropewalk.runtime.cluster.membership import Member, PartitionAt, servers_in
-from ropewalk.storage.roster import HomeRegionStore
+from ropewalk.storage.local.roster import HomeRegionStore
 
 _ATTEMPTS_MAX: Final = 10
 """How often a change is tried while other changes get in before it."""

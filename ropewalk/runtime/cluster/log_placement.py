@@ -21,7 +21,7 @@ from ropewalk.runtime.cluster.balancer import BALANCE_S, MOVED_AT_ONCE, Balancer
 from ropewalk.runtime.cluster.fast_failover import server_regions
 from ropewalk.runtime.cluster.membership import Member, Membership, servers_in
 from ropewalk.runtime.partition.local import LocalPartition
-from ropewalk.storage.log import PlacedLog, RegionalLog, StandbyLog
+from ropewalk.storage.ports.log import PlacedLog, RegionalLog, StandbyLog
 
 _PLACE_S: Final = 0.5
 """How soon a log's leader is moved to another machine after this node takes over its partition.

@@ -22,8 +22,8 @@ from ropewalk.runtime.cluster.region_distances import RegionDistances
 from ropewalk.runtime.cluster.releases import AppRelease
 from ropewalk.runtime.cluster.rpc import GATHER_S, ClusterRpc
 from ropewalk.runtime.partition.local import LocalPartition
-from ropewalk.storage.log import LocatedLog
-from ropewalk.storage.roster import LeasingEngine
+from ropewalk.storage.local.roster import LeasingEngine
+from ropewalk.storage.ports.log import LocatedLog
 
 BUSY_S: Final = 1.0
 """How long to wait for busy processes when their response matters."""

@@ -31,8 +31,8 @@ from ropewalk.runtime.cluster.rpc import ClusterRpc
 from ropewalk.runtime.replicas.replica_set import ReplicaSet
 from ropewalk.runtime.replicas.topology import can_grow, has_received_keys
 from ropewalk.runtime.service.service import Service
-from ropewalk.storage.engine import InspectableEngine
-from ropewalk.storage.roster import PlacingEngine
+from ropewalk.storage.local.roster import PlacingEngine
+from ropewalk.storage.ports.engine import InspectableEngine
 
 LOG = logging.getLogger("ropewalk")
 

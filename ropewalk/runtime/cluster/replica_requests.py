@@ -18,7 +18,7 @@ from ropewalk.core.machine import Rewindable
 from ropewalk.errors import NotAccepted
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.partition.purge import mark
-from ropewalk.storage.read_levels import AtLeast, ReadLevel, Stale
+from ropewalk.storage.ports.read_levels import AtLeast, ReadLevel, Stale
 
 _PAGE_BYTES: Final = 256 * 1_024
 """The size after which a page of dead letters ends, well below any transport's limit."""

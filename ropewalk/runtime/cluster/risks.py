@@ -18,8 +18,8 @@ from ropewalk.runtime.cluster import Cluster
 from ropewalk.runtime.cluster.release_gate import RISKS_TOPIC
 from ropewalk.runtime.service.extensions import ExtensionKey
 from ropewalk.runtime.service.service import Service
-from ropewalk.storage.engine import Engine
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.ports.engine import Engine
 
 if TYPE_CHECKING:
     from ropewalk.net.security.access_folder import AccessFolder

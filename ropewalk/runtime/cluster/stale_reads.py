@@ -26,7 +26,7 @@ from ropewalk.runtime.calls.remote_snapshots import read_remote_snapshot
 from ropewalk.runtime.cluster.replica_calls import ReplicaCalls
 from ropewalk.runtime.cluster.replica_requests import Freshness, ListKeys, QueryResults, RunQueries
 from ropewalk.runtime.service.handles import ReadAnswer, ReadOutcome, separate_reads
-from ropewalk.storage.read_levels import ANY_STALENESS, AtLeast, Stale
+from ropewalk.storage.ports.read_levels import ANY_STALENESS, AtLeast, Stale
 
 T = TypeVar("T")
 

@@ -24,7 +24,7 @@ from ropewalk.runtime.calls.placed_partition import PlacedPartition
 from ropewalk.runtime.cluster.deploy_rules import IS_BACKGROUND, ForwardedCall, Forwarding
 from ropewalk.runtime.cluster.promotion import Promotion
 from ropewalk.runtime.service.handles import Answers, ReadAnswer
-from ropewalk.storage.read_levels import STRONG, ReadLevel
+from ropewalk.storage.ports.read_levels import STRONG, ReadLevel
 
 
 class TrafficGate:

@@ -47,8 +47,8 @@ from ropewalk.runtime.determinism.shifted_clocks import SHIFT_S, shifted_clocks
 from ropewalk.runtime.service.extensions import Definition
 from ropewalk.runtime.service.service import Service
 from ropewalk.runtime.service.service_loader import Origin, make_again, origin_of
-from ropewalk.storage.event_history import PREFIX
-from ropewalk.storage.memory import MemorySegmentStore
+from ropewalk.storage.indexes.event_history import PREFIX
+from ropewalk.storage.local.memory import MemorySegmentStore
 
 LOG = logging.getLogger("ropewalk")
 

@@ -33,7 +33,7 @@ from ropewalk.core.round_trip import UNWRITABLE
 from ropewalk.core.schema_fingerprint import is_immutable
 from ropewalk.errors import described
 from ropewalk.runtime.determinism.shifted_clocks import SHIFT_S, shifted_clocks
-from ropewalk.storage import descriptors
+from ropewalk.storage.local import descriptors
 
 Kind = Literal["clock", "random", "in place"]
 

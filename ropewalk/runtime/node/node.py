@@ -95,13 +95,13 @@ from ropewalk.runtime.service.retained_data import INVENTORY
 from ropewalk.runtime.service.retention import retention_warnings
 from ropewalk.runtime.service.scatter_gather import ask_each, list_keys, merge_tokens
 from ropewalk.runtime.service.service import Companion, NoKey, Service
-from ropewalk.storage.engine import Engine, InspectableEngine
-from ropewalk.storage.identity import DataRecord, IdentityRegister, register_of, update_record
-from ropewalk.storage.memory import MemoryEngine
-from ropewalk.storage.read_levels import STRONG, ReadLevel
-from ropewalk.storage.roster import PlacingEngine
-from ropewalk.storage.sqlite import SqliteEngine
-from ropewalk.storage.start_stamps import stamp_start
+from ropewalk.storage.local.identity import DataRecord, IdentityRegister, register_of, update_record
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.local.roster import PlacingEngine
+from ropewalk.storage.local.sqlite import SqliteEngine
+from ropewalk.storage.local.start_stamps import stamp_start
+from ropewalk.storage.ports.engine import Engine, InspectableEngine
+from ropewalk.storage.ports.read_levels import STRONG, ReadLevel
 
 if TYPE_CHECKING:
     from ropewalk.net.security.access_folder import AccessFolder

@@ -65,9 +65,9 @@ from ropewalk.runtime.service.arguments import as_priority, as_requests, check_d
 from ropewalk.runtime.service.extensions import READ_DECIDED
 from ropewalk.runtime.service.handles import Answers, PartitionHandle
 from ropewalk.runtime.service.service import Service
-from ropewalk.storage.engine import Engine
-from ropewalk.storage.files import FolderInUse, FolderLock, usable
-from ropewalk.storage.memory import MemorySegmentStore
+from ropewalk.storage.local.files import FolderInUse, FolderLock, usable
+from ropewalk.storage.local.memory import MemorySegmentStore
+from ropewalk.storage.ports.engine import Engine
 from ropewalk.storage.postgresql.instances import held_instance
 from ropewalk.storage.urls import folder_of, is_shared, open_engine
 

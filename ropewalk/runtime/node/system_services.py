@@ -11,9 +11,9 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from ropewalk.runtime.node.node import Node, open_nodes
 from ropewalk.runtime.replicas.worker import Worker
 from ropewalk.runtime.service.service import Service
-from ropewalk.storage.engine import Engine, InspectableEngine
-from ropewalk.storage.memory import MemoryEngine
-from ropewalk.storage.sqlite import SqliteEngine
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.local.sqlite import SqliteEngine
+from ropewalk.storage.ports.engine import Engine, InspectableEngine
 
 
 @asynccontextmanager

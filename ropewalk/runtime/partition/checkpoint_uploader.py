@@ -26,8 +26,8 @@ from ropewalk.errors import NotAccepted, RopewalkError, sentence
 from ropewalk.host.tasks import is_set_within, open_tasks
 from ropewalk.runtime.partition.checkpoints import Checkpoints
 from ropewalk.runtime.partition.recovery import has_records_after
-from ropewalk.storage.checkpoint_archive import Catalog, CheckpointArchive, StorageFull, Superseded
-from ropewalk.storage.engine import Storage
+from ropewalk.storage.ports.checkpoint_archive import Catalog, CheckpointArchive, StorageFull, Superseded
+from ropewalk.storage.ports.engine import Storage
 
 LOG = logging.getLogger("ropewalk")
 

@@ -37,10 +37,10 @@ from ropewalk.core.machine import Saved
 from ropewalk.core.partition import Partition
 from ropewalk.errors import Damaged, Failed, NotAccepted, RopewalkError
 from ropewalk.runtime.partition.blob_scrubber import check_slowly
-from ropewalk.storage.engine import Storage
-from ropewalk.storage.log import SharedLog
-from ropewalk.storage.segment_store import CheckedSegmentStore
-from ropewalk.storage.snapshots import check_blobs, read_blob_names, read_snapshot, read_stored, write_snapshot
+from ropewalk.storage.ports.engine import Storage
+from ropewalk.storage.ports.log import SharedLog
+from ropewalk.storage.ports.segment_store import CheckedSegmentStore
+from ropewalk.storage.ports.snapshots import check_blobs, read_blob_names, read_snapshot, read_stored, write_snapshot
 
 LOG = logging.getLogger("ropewalk")
 

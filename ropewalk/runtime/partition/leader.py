@@ -61,7 +61,7 @@ from ropewalk.runtime.partition.resilience_metrics import RESILIENCE
 from ropewalk.runtime.partition.writer import Writer, Written
 from ropewalk.runtime.service.handles import Answers
 from ropewalk.runtime.service.retention import remembered_s, retention_warnings
-from ropewalk.storage.log import Overtaken, RotatingLog, SharedLog
+from ropewalk.storage.ports.log import Overtaken, RotatingLog, SharedLog
 
 LOG = logging.getLogger("ropewalk")
 

@@ -51,9 +51,9 @@ from ropewalk.runtime.partition.recovery import has_other_copies, replace_snapsh
 from ropewalk.runtime.partition.replica import Replica
 from ropewalk.runtime.partition.writer import Identity
 from ropewalk.runtime.service.handles import PartitionHandle
-from ropewalk.storage.engine import Storage
-from ropewalk.storage.event_history import EventsKept
-from ropewalk.storage.log import LogFull, Overtaken, SharedLog, Trimmed
+from ropewalk.storage.indexes.event_history import EventsKept
+from ropewalk.storage.ports.engine import Storage
+from ropewalk.storage.ports.log import LogFull, Overtaken, SharedLog, Trimmed
 
 LOG = logging.getLogger("ropewalk")
 

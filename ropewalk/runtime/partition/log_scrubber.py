@@ -18,7 +18,7 @@ from ropewalk.errors import Damaged, RopewalkError
 from ropewalk.host.tasks import fail_future
 from ropewalk.runtime.partition.recovery import read_records
 from ropewalk.runtime.partition.replica import Replica
-from ropewalk.storage.log import ReplicatedLog, SharedLog, Trimmed
+from ropewalk.storage.ports.log import ReplicatedLog, SharedLog, Trimmed
 
 _READINGS: Final = 9
 

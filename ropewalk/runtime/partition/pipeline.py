@@ -24,8 +24,8 @@ from ropewalk.errors import RopewalkError
 from ropewalk.runtime.partition.calls import Call
 from ropewalk.runtime.partition.inbox import Arrival
 from ropewalk.runtime.partition.writer import Draft
-from ropewalk.storage.log import Log
-from ropewalk.storage.pipelining import PipelinedLog
+from ropewalk.storage.ports.log import Log
+from ropewalk.storage.ports.pipelining import PipelinedLog
 
 _GROWTH: Final = 1.02
 """The factor by which the estimated round trip can grow with each record. So a stall doesn't make a link slow."""

@@ -18,10 +18,10 @@ from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.partition.recovery import has_records_after
 from ropewalk.runtime.partition.replica import Replica
 from ropewalk.runtime.service.retained_data import Inventory, RetainedData
-from ropewalk.storage import event_history
-from ropewalk.storage.checkpoint_archive import CheckpointArchive
-from ropewalk.storage.log import ErasableLog
-from ropewalk.storage.read_levels import AtLeast
+from ropewalk.storage.indexes import event_history
+from ropewalk.storage.ports.checkpoint_archive import CheckpointArchive
+from ropewalk.storage.ports.log import ErasableLog
+from ropewalk.storage.ports.read_levels import AtLeast
 
 POLL_S: Final = 0.05
 

@@ -27,10 +27,10 @@ from ropewalk.core.partitioning import PartitionId, log_name
 from ropewalk.core.result_digests import NOTED_WITHIN
 from ropewalk.errors import Damaged, NotAccepted, OutcomeUnknown, Rejected, RopewalkError, described, sentence
 from ropewalk.host.system import program_digest, release_digest
-from ropewalk.storage.engine import Storage
-from ropewalk.storage.log import Log, SharedLog, Trimmed
-from ropewalk.storage.segment_store import CheckedSegmentStore, SegmentStore, open_store
-from ropewalk.storage.snapshots import Snapshot, SnapshotSource, copy_snapshot, read_blob_names, read_snapshot
+from ropewalk.storage.ports.engine import Storage
+from ropewalk.storage.ports.log import Log, SharedLog, Trimmed
+from ropewalk.storage.ports.segment_store import CheckedSegmentStore, SegmentStore, open_store
+from ropewalk.storage.ports.snapshots import Snapshot, SnapshotSource, copy_snapshot, read_blob_names, read_snapshot
 
 LOG = logging.getLogger("ropewalk")
 

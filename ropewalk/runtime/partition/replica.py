@@ -37,10 +37,10 @@ from ropewalk.runtime.partition.read_waiters import ReadWaiters
 from ropewalk.runtime.partition.recovery import catch_up, recover, shape_of
 from ropewalk.runtime.partition.writer import Identity
 from ropewalk.runtime.service.handles import ReadAnswer
-from ropewalk.storage.engine import Storage
-from ropewalk.storage.event_history import EventsKept, feed_with
-from ropewalk.storage.log import SharedLog
-from ropewalk.storage.read_levels import STRONG, AtLeast, ReadLevel, Stale
+from ropewalk.storage.indexes.event_history import EventsKept, feed_with
+from ropewalk.storage.ports.engine import Storage
+from ropewalk.storage.ports.log import SharedLog
+from ropewalk.storage.ports.read_levels import STRONG, AtLeast, ReadLevel, Stale
 
 LOG = logging.getLogger("ropewalk")
 

@@ -29,8 +29,8 @@ from ropewalk.observability.traces import Step
 from ropewalk.runtime.partition.calls import Call
 from ropewalk.runtime.partition.inbox import Arrival
 from ropewalk.runtime.partition.recovery import catch_up, read_records
-from ropewalk.storage.log import Log, Overtaken
-from ropewalk.storage.pipelining import PipelinedLog
+from ropewalk.storage.ports.log import Log, Overtaken
+from ropewalk.storage.ports.pipelining import PipelinedLog
 
 LOG = logging.getLogger("ropewalk")
 

@@ -25,9 +25,9 @@ from ropewalk.core.partitioning import log_name
 from ropewalk.errors import Damaged
 from ropewalk.runtime.partition.recovery import check_mark, read_records
 from ropewalk.runtime.replicas.older_partitions import forgotten_messages
-from ropewalk.storage.engine import Storage
-from ropewalk.storage.log import Log, Trimmed
-from ropewalk.storage.snapshots import check_blobs, read_snapshot
+from ropewalk.storage.ports.engine import Storage
+from ropewalk.storage.ports.log import Log, Trimmed
+from ropewalk.storage.ports.snapshots import check_blobs, read_snapshot
 
 
 class Audited(msgspec.Struct, frozen=True):

@@ -1,6 +1,6 @@
 """Refuses a start on data that is not from one moment: a partition that was restored alone, or a lost service.
 
-The evidence is the numbers of the messages between partitions, and the stamps of `ropewalk.storage.start_stamps`. A
+The evidence is the numbers of the messages between partitions, and the stamps of `ropewalk.storage.local.start_stamps`. A
 cluster's roster and its nodes' folders show which services have run, and its engine stores each log's position at
 the last start.
 
@@ -27,13 +27,13 @@ from ropewalk.errors import Damaged, NotAccepted, OutcomeUnknown, Rejected, Rope
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.service.extensions import MAY_BEGIN_EMPTY
 from ropewalk.runtime.service.service import Service
-from ropewalk.storage.engine import InspectableEngine
-from ropewalk.storage.identity import DataRecord, IdentityRegister, update_record
-from ropewalk.storage.log import Log
-from ropewalk.storage.read_levels import STRONG
-from ropewalk.storage.roster import replica_folder
-from ropewalk.storage.sqlite import partitions_in
-from ropewalk.storage.start_stamps import lost_services, missed_starts, older_among
+from ropewalk.storage.local.identity import DataRecord, IdentityRegister, update_record
+from ropewalk.storage.local.roster import replica_folder
+from ropewalk.storage.local.sqlite import partitions_in
+from ropewalk.storage.local.start_stamps import lost_services, missed_starts, older_among
+from ropewalk.storage.ports.engine import InspectableEngine
+from ropewalk.storage.ports.log import Log
+from ropewalk.storage.ports.read_levels import STRONG
 
 LOG = logging.getLogger("ropewalk")
 

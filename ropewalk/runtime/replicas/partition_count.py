@@ -18,9 +18,9 @@ from ropewalk.runtime.partition.recovery import borrow_snapshot, created_with
 from ropewalk.runtime.replicas.topology import can_grow
 from ropewalk.runtime.service.extensions import ExtensionKey, extend
 from ropewalk.runtime.service.service import Service
-from ropewalk.storage.engine import Engine, InspectableEngine
-from ropewalk.storage.memory import MemoryEngine
-from ropewalk.storage.sqlite import SqliteEngine
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.local.sqlite import SqliteEngine
+from ropewalk.storage.ports.engine import Engine, InspectableEngine
 
 ADOPTS_PARTITIONS: Final = ExtensionKey[bool]("ropewalk.adopts_partitions", default=False)
 """True for a service that runs on as many partitions as its data has. Its own number is only for new data."""

@@ -33,12 +33,12 @@ from ropewalk.errors import Damaged, Rejected, invariant
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.partition.recovery import kept_partitions, load_snapshot, open_own_stores, recover
 from ropewalk.runtime.service.service import Companion, Service
-from ropewalk.storage.engine import Engine, Storage
-from ropewalk.storage.event_history import copy_history, feed_with
-from ropewalk.storage.memory import MemorySegmentStore
-from ropewalk.storage.segment_store import SegmentStore
-from ropewalk.storage.snapshots import write_snapshot
-from ropewalk.storage.sqlite import SqliteEngine
+from ropewalk.storage.indexes.event_history import copy_history, feed_with
+from ropewalk.storage.local.memory import MemorySegmentStore
+from ropewalk.storage.local.sqlite import SqliteEngine
+from ropewalk.storage.ports.engine import Engine, Storage
+from ropewalk.storage.ports.segment_store import SegmentStore
+from ropewalk.storage.ports.snapshots import write_snapshot
 
 _FIRST: Final = Position(1)
 _POLL_S: Final = 0.02

@@ -59,9 +59,9 @@ from ropewalk.runtime.service.extensions import (
 )
 from ropewalk.runtime.service.handles import PartitionHandle, ServiceHandle
 from ropewalk.runtime.service.service import Service
-from ropewalk.storage.engine import Engine, Storage
-from ropewalk.storage.log import Log
-from ropewalk.storage.roster import PlacingEngine
+from ropewalk.storage.local.roster import PlacingEngine
+from ropewalk.storage.ports.engine import Engine, Storage
+from ropewalk.storage.ports.log import Log
 
 if TYPE_CHECKING:
     from ropewalk.runtime.determinism.determinism_check import DeterminismChecker

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from ropewalk.runtime.replicas.partition_count import has_records
 from ropewalk.runtime.service.extensions import ExtensionKey
 from ropewalk.runtime.service.service import Service
-from ropewalk.storage.engine import Engine
+from ropewalk.storage.ports.engine import Engine
 
 STORED_COMPANIONS: Final = ExtensionKey[Mapping[str, Callable[[Service], Service]]](
     "ropewalk.stored_companions", default={}

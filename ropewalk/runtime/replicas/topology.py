@@ -24,7 +24,7 @@ from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.service.extensions import QUERY_RUNNER, ExtensionKey
 from ropewalk.runtime.service.handles import PartitionHandle
 from ropewalk.runtime.service.service import Service
-from ropewalk.storage.read_levels import STRONG
+from ropewalk.storage.ports.read_levels import STRONG
 
 SPLITS_ONLINE: Final = ExtensionKey[bool]("ropewalk.splits_online", default=False)
 """True for a service other than an app whose machine is `Resharding`. A node without a replica can't see that."""

@@ -25,7 +25,7 @@ from ropewalk.core.mailbox import Delivery
 from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import Rejected, invalid, not_text
 from ropewalk.net.resilience.admission import Priority
-from ropewalk.storage.read_levels import STRONG, AtLeast, ReadLevel, Stale, Strong
+from ropewalk.storage.ports.read_levels import STRONG, AtLeast, ReadLevel, Stale, Strong
 
 RequestId = bytes | str | UUID | None
 """A request id as a caller gives it. None means no id."""

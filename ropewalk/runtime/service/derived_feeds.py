@@ -14,7 +14,7 @@ from ropewalk.core.partitioning import log_name
 from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.runtime.service.extensions import ExtensionKey
 from ropewalk.runtime.service.handles import FeedPage, PartitionHandle, ServiceHandle
-from ropewalk.storage.read_levels import STRONG, ReadLevel, Stale
+from ropewalk.storage.ports.read_levels import STRONG, ReadLevel, Stale
 
 POLL_MIN_S: Final = 0.05
 _POLL_MAX_S: Final = 0.5

@@ -14,7 +14,7 @@ from ropewalk.core.partitioning import count_of
 from ropewalk.errors import NotAccepted
 from ropewalk.runtime.service.extensions import ExtensionKey
 from ropewalk.runtime.service.handles import FeedPage, PartitionHandle, ServiceHandle
-from ropewalk.storage.read_levels import STRONG
+from ropewalk.storage.ports.read_levels import STRONG
 
 _POLL_S: Final = 0.05
 _END_S: Final = 5.0

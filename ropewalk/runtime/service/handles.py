@@ -29,8 +29,8 @@ from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority
 from ropewalk.net.rpc import RpcTransport
 from ropewalk.observability.attention import AttentionList
 from ropewalk.runtime.service.arguments import RequestId
-from ropewalk.storage.identity import DataIdentity
-from ropewalk.storage.read_levels import ANY_STALENESS, STRONG, ReadLevel
+from ropewalk.storage.local.identity import DataIdentity
+from ropewalk.storage.ports.read_levels import ANY_STALENESS, STRONG, ReadLevel
 
 T = TypeVar("T")
 

@@ -24,7 +24,7 @@ from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import Rejected
 from ropewalk.host.tasks import open_tasks
 from ropewalk.runtime.service.handles import Keys, PartitionHandle
-from ropewalk.storage.read_levels import ANY_STALENESS, ReadLevel
+from ropewalk.storage.ports.read_levels import ANY_STALENESS, ReadLevel
 
 T = TypeVar("T")
 

@@ -28,8 +28,8 @@ from ropewalk.runtime.service.definitions import check_functions, check_types
 from ropewalk.runtime.service.handles import ServiceHandle, Types
 from ropewalk.runtime.service.operations import Operation, check_needs
 from ropewalk.runtime.service.panels import Show
-from ropewalk.storage.event_history import EventsKept
-from ropewalk.storage.segment_store import SegmentStore, open_store
+from ropewalk.storage.indexes.event_history import EventsKept
+from ropewalk.storage.ports.segment_store import SegmentStore, open_store
 
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 

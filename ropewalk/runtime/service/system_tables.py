@@ -19,7 +19,7 @@ from typing import Annotated, Any, NamedTuple, cast
 from ropewalk.core.keyed import KeyedMachine, state_of
 from ropewalk.core.machine import Machine
 from ropewalk.runtime.service.service import Service
-from ropewalk.storage.segment_store import SegmentStore
+from ropewalk.storage.ports.segment_store import SegmentStore
 
 WideInt = Annotated[int, "wide"]
 """The type of a column whose integers may need over 64 bits."""

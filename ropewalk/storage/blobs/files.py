@@ -37,7 +37,7 @@ from ropewalk.storage.blobs.port import (
     DiskFull,
     LocalBlob,
 )
-from ropewalk.storage.files import answering, unreadable, usable
+from ropewalk.storage.local.files import answering, unreadable, usable
 
 LOG = logging.getLogger("ropewalk")
 

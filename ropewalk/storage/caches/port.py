@@ -5,7 +5,7 @@
         entry = await cache.get("/variants/roses")
 
 Entries are never deleted, since an unreachable server would miss the request. Instead, the reader decides from an
-entry's own metadata whether it is still valid (`ropewalk.storage.change_log`).
+entry's own metadata whether it is still valid (`ropewalk.storage.indexes.change_log`).
 
 Promise:    no call raises or waits long if the server is down, full or slow: `get` then returns None.
 Not given:  that a stored value is still there, or that `get` returns the latest one.

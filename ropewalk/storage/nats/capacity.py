@@ -19,9 +19,9 @@ from collections.abc import Awaitable, Callable, Sequence
 from time import monotonic
 from typing import Final, NamedTuple
 
-from ropewalk.storage.log import LogFull
 from ropewalk.storage.nats.connection import ApiError
 from ropewalk.storage.nats.reports import AccountReport, ServerReport
+from ropewalk.storage.ports.log import LogFull
 
 NEARLY_FULL: Final = 0.75
 

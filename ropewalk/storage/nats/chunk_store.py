@@ -6,7 +6,7 @@
 The catalog is in the stream of the retention positions, so it can be written while the stream of chunks is at its
 `max_bytes`. The first upload creates the stream of chunks: where an account's streams are limited, logs come first.
 
-Promise:    that of `ropewalk.storage.checkpoint_archive.ChunkStore`.
+Promise:    that of `ropewalk.storage.ports.checkpoint_archive.ChunkStore`.
 Checked by: tests/storage/test_checkpoint_archive.py, tests/storage/nats/test_capacity.py
 """
 
@@ -18,11 +18,11 @@ from typing import Any, Final
 import msgspec
 
 from ropewalk.errors import OutcomeUnknown, Rejected
-from ropewalk.storage.checkpoint_archive import CHUNK_BYTES, StorageFull
 from ropewalk.storage.nats.capacity import Capacity, is_storage_limit
 from ropewalk.storage.nats.connection import HEADER_ROOM_BYTES, ApiError, Connection, NoSubscriber, Refused
 from ropewalk.storage.nats.log import NO_MESSAGE, check_keeps
 from ropewalk.storage.nats.streams import NO_STREAM, configure_stream, create_stream
+from ropewalk.storage.ports.checkpoint_archive import CHUNK_BYTES, StorageFull
 
 _WRONG_SEQUENCE: Final = frozenset({10071, 10164})
 """The error codes of a conditional publish whose subject has a newer message, or is about to."""

@@ -10,7 +10,7 @@ the stream of checkpoints (`ropewalk.storage.nats.chunk_store`). With `checkpoin
 A replicated log has two streams, so that writes continue while NATS elects a leader for one of them
 (`ropewalk.storage.nats.failover_log`). With `streams=1` it has one, unless it already has two.
 
-`namespace` isolates clusters (`ropewalk.storage.namespaces`). The options for TLS and logins are in
+`namespace` isolates clusters (`ropewalk.storage.local.namespaces`). The options for TLS and logins are in
 `ropewalk.storage.nats.security`.
 
 `name` identifies this node, and must be unique and stable across restarts. By default it is derived from the host and
@@ -41,10 +41,9 @@ from ropewalk.host.task_groups import LongLivedTaskGroup
 from ropewalk.host.tasks import background_tasks
 from ropewalk.net.heartbeat_channel import SendHeartbeat
 from ropewalk.net.rpc import RpcTransport
-from ropewalk.storage.checkpoint_archive import CheckpointArchive
-from ropewalk.storage.engine import Storage
-from ropewalk.storage.files import FileSegmentStore, FileSnapshots
-from ropewalk.storage.namespaces import FirstStart, lock_folder, nats_prefix
+from ropewalk.storage.local.files import FileSegmentStore, FileSnapshots
+from ropewalk.storage.local.namespaces import FirstStart, lock_folder, nats_prefix
+from ropewalk.storage.local.roster import delete_replica_folder, replica_folder
 from ropewalk.storage.nats import FOLDER
 from ropewalk.storage.nats.capacity import Capacity, Usage, account_usage
 from ropewalk.storage.nats.chunk_store import CheckpointStream, NatsChunkStore
@@ -63,9 +62,10 @@ from ropewalk.storage.nats.retention import HOMES, IDENTITY, Members
 from ropewalk.storage.nats.rpc import NatsRpcTransport
 from ropewalk.storage.nats.security import OPTIONS, Security
 from ropewalk.storage.nats.streams import NO_STREAM, TooFewServers, warn_of_absent_replicas
-from ropewalk.storage.roster import delete_replica_folder, replica_folder
-from ropewalk.storage.snapshot_transfer import RemoteSnapshots, SnapshotServer, check_name, member_of
-from ropewalk.storage.snapshots import StoredSnapshots
+from ropewalk.storage.ports.checkpoint_archive import CheckpointArchive
+from ropewalk.storage.ports.engine import Storage
+from ropewalk.storage.ports.snapshots import StoredSnapshots
+from ropewalk.storage.transfer.snapshot_transfer import RemoteSnapshots, SnapshotServer, check_name, member_of
 
 LOG = logging.getLogger("ropewalk")
 

@@ -11,7 +11,7 @@ A single-stream log moves to two streams when a node that uses two becomes its l
 it. Releases that can't read two streams have older rules (`KERNEL_RULES`), so they keep leadership until they are
 upgraded.
 
-Promise:    that of `ropewalk.storage.stream_failover`.
+Promise:    that of `ropewalk.storage.failover.stream_failover`.
 Checked by: tests/storage/nats/test_failover_log.py
 """
 
@@ -22,12 +22,12 @@ from typing import Final
 
 from ropewalk.core.chain import Position
 from ropewalk.errors import NotAccepted, OutcomeUnknown
-from ropewalk.storage.failover_log import FailoverLog
-from ropewalk.storage.log import LogFull, LogRecord, Overtaken
+from ropewalk.storage.failover.failover_log import FailoverLog
+from ropewalk.storage.failover.stream_failover import is_item
 from ropewalk.storage.nats.capacity import Capacity
 from ropewalk.storage.nats.connection import Connection
 from ropewalk.storage.nats.log import Names, NatsLog, second_of
-from ropewalk.storage.stream_failover import is_item
+from ropewalk.storage.ports.log import LogFull, LogRecord, Overtaken
 
 _LEADERLESS_S: Final = 0.05
 """How long to wait for a leaderless stream. A planned leadership transfer takes only milliseconds."""

@@ -6,7 +6,7 @@
 After an append, the writer announces the position on a separate subject, with the record itself if it is small. So
 followers seldom need to query the stream. A record that one replica lacks is read from another.
 
-Promise:    that of `ropewalk.storage.log.SharedLog`.
+Promise:    that of `ropewalk.storage.ports.log.SharedLog`.
 Not given:  that `last` is the true end: a partitioned server responds from its own state for a few seconds.
 Checked by: tests/storage/nats/test_engine.py, ropewalk.testing.conformance.ports
 """
@@ -30,10 +30,10 @@ from ropewalk.core.codec import checksum
 from ropewalk.core.limits import READ_RECORDS_MAX
 from ropewalk.errors import Damaged, NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.host.io_timeouts import IoTimeout
-from ropewalk.storage.log import LogFull, LogRecord, Trimmed
 from ropewalk.storage.nats.capacity import Capacity
 from ropewalk.storage.nats.connection import HEADER_ROOM_BYTES, ApiError, Connection, NoSubscriber, Refused
 from ropewalk.storage.nats.streams import NO_STREAM, configure_stream, create_stream
+from ropewalk.storage.ports.log import LogFull, LogRecord, Trimmed
 
 LOG = logging.getLogger("ropewalk")
 

@@ -27,7 +27,7 @@ from ropewalk.storage.nats.capacity import Capacity
 from ropewalk.storage.nats.connection import ApiError, Connection, Refused
 from ropewalk.storage.nats.reports import RaftGroup
 from ropewalk.storage.nats.streams import NO_STREAM, create_stream
-from ropewalk.storage.snapshot_transfer import snapshots_of
+from ropewalk.storage.transfer.snapshot_transfer import snapshots_of
 
 _GONE_S: Final = 86_400
 

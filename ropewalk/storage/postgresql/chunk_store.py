@@ -3,14 +3,14 @@
     ropewalk.checkpoint_catalogs    log, version, content
     ropewalk.checkpoint_chunks      log, name, number, content
 
-Promise:    that of `ropewalk.storage.checkpoint_archive.ChunkStore`.
+Promise:    that of `ropewalk.storage.ports.checkpoint_archive.ChunkStore`.
 Checked by: tests/storage/test_checkpoint_archive.py
 """
 
 from collections.abc import Mapping, Sequence
 from typing import Final, Protocol
 
-from ropewalk.storage.checkpoint_archive import CHUNK_BYTES
+from ropewalk.storage.ports.checkpoint_archive import CHUNK_BYTES
 from ropewalk.storage.postgresql.connections import Rows
 
 TABLES: Final = """

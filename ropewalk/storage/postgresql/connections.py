@@ -23,7 +23,7 @@ from ropewalk.errors import Damaged, NotAccepted, OutcomeUnknown, Rejected, Rope
 from ropewalk.host.io_timeouts import IoTimer
 from ropewalk.host.task_groups import LongLivedTaskGroup
 from ropewalk.host.tasks import is_set_within
-from ropewalk.storage.checkpoint_archive import StorageFull
+from ropewalk.storage.ports.checkpoint_archive import StorageFull
 
 Connection = psycopg.AsyncConnection[tuple[Any, ...]]
 Rows = Sequence[tuple[Any, ...]]

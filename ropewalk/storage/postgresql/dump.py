@@ -15,14 +15,14 @@ import psycopg
 from ropewalk.core.chain import START, Position
 from ropewalk.core.partitioning import log_name
 from ropewalk.errors import Damaged, Rejected
-from ropewalk.storage.checkpoint_archive import CheckpointArchive
-from ropewalk.storage.engine import Storage
-from ropewalk.storage.namespaces import postgresql_schema
+from ropewalk.storage.local.namespaces import postgresql_schema
+from ropewalk.storage.local.sqlite import SqliteEngine, SqliteLog
+from ropewalk.storage.ports.checkpoint_archive import CheckpointArchive
+from ropewalk.storage.ports.engine import Storage
+from ropewalk.storage.ports.snapshots import copy_snapshot
 from ropewalk.storage.postgresql.chunk_store import PostgresqlChunkStore
 from ropewalk.storage.postgresql.connections import Connection, Connections, Rows, answered
 from ropewalk.storage.postgresql.url import parse_url
-from ropewalk.storage.snapshots import copy_snapshot
-from ropewalk.storage.sqlite import SqliteEngine, SqliteLog
 
 _BEGIN: Final = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY"
 _TABLES: Final = (

@@ -17,10 +17,12 @@ from typing import Final
 from ropewalk.core.chain import START, Position
 from ropewalk.net.heartbeat_channel import SendHeartbeat
 from ropewalk.net.rpc import RpcTransport
-from ropewalk.storage.checkpoint_archive import CheckpointArchive
-from ropewalk.storage.engine import EphemeralReplica, Storage
-from ropewalk.storage.files import FileSegmentStore, FileSnapshots
-from ropewalk.storage.namespaces import FirstStart, lock_folder, postgresql_schema
+from ropewalk.storage.local.files import FileSegmentStore, FileSnapshots
+from ropewalk.storage.local.namespaces import FirstStart, lock_folder, postgresql_schema
+from ropewalk.storage.local.roster import delete_replica_folder, replica_folder
+from ropewalk.storage.ports.checkpoint_archive import CheckpointArchive
+from ropewalk.storage.ports.engine import EphemeralReplica, Storage
+from ropewalk.storage.ports.snapshots import StoredSnapshots
 from ropewalk.storage.postgresql import chunk_store, log, members, rpc
 from ropewalk.storage.postgresql.chunk_store import PostgresqlChunkStore
 from ropewalk.storage.postgresql.connections import CONNECTIONS_MAX, Connection, Connections, answered
@@ -32,9 +34,7 @@ from ropewalk.storage.postgresql.notifications import Notifications
 from ropewalk.storage.postgresql.rpc import PostgresqlRpcTransport
 from ropewalk.storage.postgresql.session import HEARTBEAT, Session
 from ropewalk.storage.postgresql.url import Ephemeral, parse_url
-from ropewalk.storage.roster import delete_replica_folder, replica_folder
-from ropewalk.storage.snapshot_transfer import RemoteSnapshots, SnapshotServer, check_name, member_of
-from ropewalk.storage.snapshots import StoredSnapshots
+from ropewalk.storage.transfer.snapshot_transfer import RemoteSnapshots, SnapshotServer, check_name, member_of
 
 LOG = logging.getLogger("ropewalk")
 

@@ -27,7 +27,7 @@ from typing import Final, NamedTuple
 from urllib.parse import parse_qsl
 
 from ropewalk.errors import Rejected
-from ropewalk.storage.files import usable
+from ropewalk.storage.local.files import usable
 from ropewalk.storage.postgresql import FOLDER
 
 INSTANCE_OPTION: Final = "instance"

@@ -10,7 +10,7 @@ A record that is sent ahead would wait for that lock. So it is inserted at its e
 `last` is advanced afterwards. The log then ends before the first position after `last` that has no row. If the
 predecessor never arrives, the next append fills the gap, and the chain skips the orphan.
 
-Promise:    that of `ropewalk.storage.log.SharedLog`.
+Promise:    that of `ropewalk.storage.ports.log.SharedLog`.
 Checked by: tests/storage/postgresql/, ropewalk.testing.conformance.ports
 """
 
@@ -23,7 +23,7 @@ from typing import Final
 from ropewalk.core.chain import START, Position
 from ropewalk.errors import Damaged, NotAccepted, OutcomeUnknown, Rejected, RopewalkError
 from ropewalk.host.retry_loops import retry
-from ropewalk.storage.log import LogRecord, Trimmed
+from ropewalk.storage.ports.log import LogRecord, Trimmed
 from ropewalk.storage.postgresql.connections import Connections, Rows
 from ropewalk.storage.postgresql.session import Session
 

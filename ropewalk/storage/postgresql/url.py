@@ -4,7 +4,7 @@
 
     name          identifies this node, as for `nats://`
     listen        where other nodes reach it: by default its address on the route to the server, and any free port
-    namespace     selects another schema (`ropewalk.storage.namespaces`)
+    namespace     selects another schema (`ropewalk.storage.local.namespaces`)
     checkpoints   with `off`, the database holds only the logs
     pool_size     limits the connections for statements
     ephemeral     with `on`, the node is a disposable instance (`ropewalk.storage.postgresql.instances`)

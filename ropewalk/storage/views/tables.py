@@ -14,7 +14,7 @@ from pathlib import Path
 
 from ropewalk.errors import NotAccepted, Rejected, reason_of
 from ropewalk.host.folders import make_folder
-from ropewalk.storage.sqlite import check_version
+from ropewalk.storage.local.sqlite import check_version
 from ropewalk.storage.views.port import Cursor, Table
 
 _SETUP = """

@@ -39,7 +39,7 @@ from ropewalk.errors import NotAccepted, OutcomeUnknown
 from ropewalk.http.requests import request_id_for
 from ropewalk.net.rpc import RpcTransport
 from ropewalk.runtime.calls.remote_partition import RemotePartition
-from ropewalk.storage.read_levels import ANY_STALENESS
+from ropewalk.storage.ports.read_levels import ANY_STALENESS
 from ropewalk.testing.checkers.history import Acknowledged, Broken, History, LogReplay
 from ropewalk.testing.promises import OF_SERVICES, Promise
 from ropewalk.testing.simulation.call_generator import CallGenerator, Used

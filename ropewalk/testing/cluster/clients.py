@@ -25,7 +25,7 @@ from ropewalk.http.clients.httpx_clients import async_http_client
 from ropewalk.net.rpc import RpcTransport
 from ropewalk.runtime.calls.remote_partition import RemotePartition
 from ropewalk.runtime.service.handles import Answers, ReadAnswer
-from ropewalk.storage.read_levels import ReadLevel
+from ropewalk.storage.ports.read_levels import ReadLevel
 from ropewalk.testing.cluster.timeline import Harm
 
 T = TypeVar("T")

@@ -38,10 +38,10 @@ from ropewalk.host.tasks import background_tasks, open_tasks
 from ropewalk.net.rpc import RpcTransport
 from ropewalk.runtime.service.operations import BYTES, DEADLINE, TOKEN
 from ropewalk.runtime.service.service import Service
-from ropewalk.storage.engine import Engine, Storage
-from ropewalk.storage.log import Log
-from ropewalk.storage.memory import MemorySegmentStore
-from ropewalk.storage.read_levels import STRONG, AtLeast, ReadLevel, Stale
+from ropewalk.storage.local.memory import MemorySegmentStore
+from ropewalk.storage.ports.engine import Engine, Storage
+from ropewalk.storage.ports.log import Log
+from ropewalk.storage.ports.read_levels import STRONG, AtLeast, ReadLevel, Stale
 from ropewalk.testing.checkers.history import (
     Acknowledged,
     Broken,

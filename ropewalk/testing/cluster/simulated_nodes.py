@@ -36,9 +36,9 @@ from ropewalk.runtime.node.node import Node, open_node
 from ropewalk.runtime.partition.calls import Bounds
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.service.service import Service
-from ropewalk.storage.engine import Storage
-from ropewalk.storage.log import LogRecord, SharedLog
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.shared_memory import SharedMemory
+from ropewalk.storage.ports.engine import Storage
+from ropewalk.storage.ports.log import LogRecord, SharedLog
 from ropewalk.testing.checkers.history import Broken
 from ropewalk.testing.cluster.fault_run import FaultListener, Workload, run_on_nodes
 from ropewalk.testing.simulation.harness import Activity, Harness

@@ -17,7 +17,7 @@ from pathlib import Path
 from random import Random
 
 from ropewalk.core.chain import Position
-from ropewalk.storage.engine import Engine
+from ropewalk.storage.ports.engine import Engine
 from ropewalk.testing.conformance.ports import payloads
 
 _SNAPSHOT_EVERY = 10

@@ -40,8 +40,8 @@ from ropewalk.core.mailbox import Delivery, Evaluated
 from ropewalk.core.partitioning import PartitionId, Partitioning, count_of
 from ropewalk.errors import Failed, NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.runtime.partition.local import LocalPartition
-from ropewalk.storage.read_levels import STRONG
-from ropewalk.storage.segment_store import SegmentStore
+from ropewalk.storage.ports.read_levels import STRONG
+from ropewalk.storage.ports.segment_store import SegmentStore
 from ropewalk.testing.checkers.history import Broken
 from ropewalk.testing.checkers.serializability import SerialRun
 from ropewalk.testing.simulation.app_recording import COMMITTED, Recording, recording_machine

@@ -24,7 +24,7 @@ from ropewalk.http.typed_routes import members
 from ropewalk.runtime.determinism.purity import repr_of
 from ropewalk.runtime.service.handles import Types
 from ropewalk.runtime.service.service import Companion, Service
-from ropewalk.storage.memory import MemorySegmentStore
+from ropewalk.storage.local.memory import MemorySegmentStore
 from ropewalk.testing.simulation.instrumentation import told
 from ropewalk.testing.simulation.subscribers import Hears
 from ropewalk.testing.simulation.value_generator import make

@@ -27,9 +27,9 @@ from ropewalk.core.chain import START, Position
 from ropewalk.core.mailbox import Delivery
 from ropewalk.errors import NotAccepted, OutcomeUnknown
 from ropewalk.net.transport import Transport
-from ropewalk.storage.high_water_mark import Mark, Marker
-from ropewalk.storage.log import Log, LogRecord, SharedLog
-from ropewalk.storage.snapshots import Snapshots
+from ropewalk.storage.ports.high_water_mark import Mark, Marker
+from ropewalk.storage.ports.log import Log, LogRecord, SharedLog
+from ropewalk.storage.ports.snapshots import Snapshots
 
 _CARRIED_KEPT: Final = 50
 """The number of past deliveries retained for replay as old duplicates."""

@@ -19,7 +19,7 @@ from ropewalk.replication.sites.service import at_site
 from ropewalk.replication.sites.versions import newest
 from ropewalk.runtime.determinism.purity import repr_of
 from ropewalk.runtime.service.service import Service
-from ropewalk.storage.memory import MemorySegmentStore
+from ropewalk.storage.local.memory import MemorySegmentStore
 from ropewalk.testing.simulation.command_generator import CommandGenerator, CommandOf
 from ropewalk.testing.verdict import Violation
 

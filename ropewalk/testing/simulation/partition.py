@@ -32,13 +32,13 @@ from ropewalk.runtime.partition.lifecycle import MachineFailure
 from ropewalk.runtime.partition.local import LocalPartition, lead
 from ropewalk.runtime.partition.recovery import CannotApply, catch_up, load_snapshot
 from ropewalk.runtime.partition.writer import Identity
-from ropewalk.storage.engine import Storage
-from ropewalk.storage.failover_log import FailoverLog
-from ropewalk.storage.log import Log, SharedLog
-from ropewalk.storage.memory import MemoryMarker, MemorySegmentStore, MemorySnapshots
-from ropewalk.storage.read_levels import AtLeast, ReadLevel, Stale, Strong
-from ropewalk.storage.segment_store import SegmentStore
-from ropewalk.storage.shared_memory import CommonLog, SharedMemoryLog
+from ropewalk.storage.failover.failover_log import FailoverLog
+from ropewalk.storage.local.memory import MemoryMarker, MemorySegmentStore, MemorySnapshots
+from ropewalk.storage.local.shared_memory import CommonLog, SharedMemoryLog
+from ropewalk.storage.ports.engine import Storage
+from ropewalk.storage.ports.log import Log, SharedLog
+from ropewalk.storage.ports.read_levels import AtLeast, ReadLevel, Stale, Strong
+from ropewalk.storage.ports.segment_store import SegmentStore
 from ropewalk.testing.checkers.history import Acknowledged, Broken, History, Seen
 from ropewalk.testing.simulation.faults import CALM, FaultyLog, FaultyMarker, FaultySharedLog, FaultySnapshots, Odds
 from ropewalk.testing.simulation.harness import SimulationContext

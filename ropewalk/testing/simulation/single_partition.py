@@ -13,7 +13,7 @@ from random import Random
 
 from ropewalk.core.machine import Machine, Request
 from ropewalk.core.partitioning import PartitionId
-from ropewalk.storage.segment_store import SegmentStore
+from ropewalk.storage.ports.segment_store import SegmentStore
 from ropewalk.testing.checkers.history import Acknowledged, ChecksClientHistory
 from ropewalk.testing.simulation.multi_partition import Simulation
 from ropewalk.testing.verdict import Passed, Violation

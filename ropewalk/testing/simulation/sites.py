@@ -28,8 +28,8 @@ from ropewalk.replication.sites.limits import ANSWER_S
 from ropewalk.replication.sites.service import exchanging
 from ropewalk.replication.sites.versions import Merge, Version
 from ropewalk.runtime.node.node import Node, open_node
-from ropewalk.storage.memory import MemoryEngine
-from ropewalk.storage.read_levels import AtLeast
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.ports.read_levels import AtLeast
 from ropewalk.testing.checkers.causality import (
     DECIDED,
     KEYS,

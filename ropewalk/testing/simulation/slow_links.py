@@ -14,10 +14,10 @@ from typing import Final
 import msgspec
 
 from ropewalk.core.chain import Position
-from ropewalk.storage import stream_failover
-from ropewalk.storage.failover_log import FailoverLog
-from ropewalk.storage.shared_memory import CommonLog, SharedMemoryLog
-from ropewalk.storage.stream_failover import Course, Item
+from ropewalk.storage.failover import stream_failover
+from ropewalk.storage.failover.failover_log import FailoverLog
+from ropewalk.storage.failover.stream_failover import Course, Item
+from ropewalk.storage.local.shared_memory import CommonLog, SharedMemoryLog
 from ropewalk.testing.simulation.faults import FaultySharedLog, Odds, Spawn
 
 SLOW_SEEDS_FROM: Final = 700

@@ -13,9 +13,9 @@ from typing import Final
 
 from ropewalk.core.chain import START, Position
 from ropewalk.errors import NotAccepted, OutcomeUnknown
-from ropewalk.storage.failover_log import FailoverLog
-from ropewalk.storage.log import Trimmed
-from ropewalk.storage.shared_memory import CommonLog
+from ropewalk.storage.failover.failover_log import FailoverLog
+from ropewalk.storage.local.shared_memory import CommonLog
+from ropewalk.storage.ports.log import Trimmed
 from ropewalk.testing.simulation.faults import FaultySharedLog, Odds, Spawn, draw_ways
 from ropewalk.testing.simulation.harness import Activity, Harness
 from ropewalk.testing.virtual_time import run_virtual

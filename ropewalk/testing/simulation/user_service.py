@@ -29,8 +29,8 @@ from ropewalk.core.partition import Partition
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.runtime.determinism.determinism_check import CAUSES, DeterminismChecker
 from ropewalk.runtime.service.service import Service
-from ropewalk.storage.memory import MemorySegmentStore
-from ropewalk.storage.segment_store import SegmentStore
+from ropewalk.storage.local.memory import MemorySegmentStore
+from ropewalk.storage.ports.segment_store import SegmentStore
 from ropewalk.testing.checkers.history import Broken, counting
 from ropewalk.testing.simulation.command_generator import Ask, CommandGenerator, CommandOf, runs_sagas, services_of
 from ropewalk.testing.simulation.instrumentation import Instrumentation, Line

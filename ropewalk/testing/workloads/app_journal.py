@@ -25,7 +25,7 @@ from ropewalk.app.database.messages import CALLS, unstamped, value_in
 from ropewalk.app.errors import Refuse
 from ropewalk.core.machine import Machine, Request
 from ropewalk.core.partitioning import PartitionId
-from ropewalk.storage.segment_store import SegmentStore
+from ropewalk.storage.ports.segment_store import SegmentStore
 from ropewalk.testing.checkers.history import Acknowledged, Broken
 from ropewalk.testing.simulation.multi_partition import Simulation
 from ropewalk.testing.verdict import Passed, Violation

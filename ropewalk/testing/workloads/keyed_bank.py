@@ -16,7 +16,7 @@ from ropewalk.core.lsm.ordered_store import OrderedStore, StoreSizes
 from ropewalk.core.machine import Batch, Machine, Request
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import invariant
-from ropewalk.storage.segment_store import SegmentStore, open_store
+from ropewalk.storage.ports.segment_store import SegmentStore, open_store
 
 ACCOUNTS = tuple(f"account-{number}" for number in range(5))
 OPENING_BALANCE = 20

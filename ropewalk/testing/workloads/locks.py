@@ -32,7 +32,7 @@ from ropewalk.coordination.locks.messages import (
 from ropewalk.core.codec import encode_value
 from ropewalk.core.machine import Machine, Request
 from ropewalk.core.partitioning import PartitionId
-from ropewalk.storage.segment_store import SegmentStore
+from ropewalk.storage.ports.segment_store import SegmentStore
 from ropewalk.testing.checkers.history import Acknowledged
 from ropewalk.testing.workloads.locks_history import COUNTER, LOCKS, SHARED_KEY, check_clients
 from ropewalk.testing.workloads.locks_oracle import CoordinationJudge

@@ -17,7 +17,7 @@ from ropewalk.core.codec import encode_value
 from ropewalk.core.machine import Machine, Request
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import invariant
-from ropewalk.storage.segment_store import SegmentStore
+from ropewalk.storage.ports.segment_store import SegmentStore
 from ropewalk.testing.checkers.history import Acknowledged
 from ropewalk.testing.workload import Asked, Cut
 from ropewalk.testing.workloads.locks import ELECTION, POOL, Coordination

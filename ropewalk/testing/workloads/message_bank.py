@@ -22,7 +22,7 @@ from ropewalk.core.keyed import Applied, Entry, KeyedMachine
 from ropewalk.core.machine import Batch, Machine, Received, Request
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import invariant
-from ropewalk.storage.segment_store import SegmentStore
+from ropewalk.storage.ports.segment_store import SegmentStore
 from ropewalk.testing.workload import Asked, Cut
 from ropewalk.testing.workloads.keyed_bank import tiny_stores
 

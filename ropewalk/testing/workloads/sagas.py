@@ -22,7 +22,7 @@ from ropewalk.core.machine import Machine, Request
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import invariant
 from ropewalk.runtime.service.extensions import MAY_BEGIN_EMPTY
-from ropewalk.storage.segment_store import SegmentStore
+from ropewalk.storage.ports.segment_store import SegmentStore
 from ropewalk.testing.workload import Asked, Cut
 from ropewalk.testing.workloads.travel_services import Close, Stock, Trip, book, cancel, charge, refund, travel
 

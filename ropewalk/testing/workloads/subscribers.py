@@ -20,7 +20,7 @@ from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import invariant
 from ropewalk.events.messages import ReceivedEvent
 from ropewalk.runtime.service.service import Service
-from ropewalk.storage.segment_store import SegmentStore
+from ropewalk.storage.ports.segment_store import SegmentStore
 from ropewalk.testing.simulation.subscribers import Subscription
 from ropewalk.testing.workload import Asked, Cut
 

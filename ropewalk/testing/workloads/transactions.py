@@ -23,7 +23,7 @@ from ropewalk.core.machine import Machine, Request
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import invariant
 from ropewalk.runtime.service.service import Service
-from ropewalk.storage.segment_store import SegmentStore
+from ropewalk.storage.ports.segment_store import SegmentStore
 from ropewalk.testing.workload import Asked, Cut
 
 ACCOUNTS: Final = tuple(f"account-{number}" for number in range(5))

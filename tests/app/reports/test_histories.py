@@ -16,7 +16,7 @@ from ropewalk.app.database.reports.client import SqlProcess
 from ropewalk.app.database.store import changed_keys, read_snapshots
 from ropewalk.app.state_machine.deploys import migrations
 from ropewalk.host.tasks import background_tasks
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.app.state_machine.spanning_commands.test_queries import LAYOUTS, A, B, C, network, running  # noqa: F401
 from tests.app.state_machine.spanning_commands.test_rerouting import split

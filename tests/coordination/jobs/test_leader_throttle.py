@@ -10,7 +10,7 @@ from ropewalk.coordination.jobs.client import await_end, submit_all
 from ropewalk.coordination.jobs.leader_throttle import throttle_leader
 from ropewalk.coordination.jobs.messages import Enqueue
 from ropewalk.host.tasks import background_tasks
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual
 from tests.coordination.jobs.test_worker import Endless, kind, node_with
 from tests.runtime.test_replicas import passed

@@ -26,7 +26,7 @@ from ropewalk.coordination.jobs.schedules import Schedule
 from ropewalk.coordination.jobs.service import RUNS_JOBS
 from ropewalk.http import serving
 from ropewalk.runtime.service.extensions import extend
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.shared_memory import SharedMemory
 from tests import patient_httpx as httpx
 from tests.runtime.served import Add, counters
 from tests.spans import collected

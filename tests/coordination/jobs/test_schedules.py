@@ -11,7 +11,7 @@ from ropewalk.coordination.jobs.schedules import Schedule, next_due_ns, plan
 from ropewalk.errors import Rejected
 from ropewalk.host.tasks import is_set_within
 from ropewalk.runtime.node.node import open_node
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.runtime.served import counters
 

@@ -19,7 +19,7 @@ from ropewalk.http.clients.client import connect
 from ropewalk.http.endpoints import CallOptions
 from ropewalk.runtime.calls.placed_partition import replica_of
 from ropewalk.runtime.service.extensions import extend
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.app.test_queue_splits import split
 from tests.coordination.jobs.test_machine import Queue, S

@@ -17,8 +17,8 @@ from ropewalk.coordination.jobs.machine import JobMachine
 from ropewalk.core.chain import Position
 from ropewalk.core.lsm.ordered_store import OrderedStore, StoreSizes
 from ropewalk.core.machine import NO_ID, Batch, Request
-from ropewalk.storage.files import FileSegmentStore
-from ropewalk.storage.segment_store import open_store
+from ropewalk.storage.local.files import FileSegmentStore
+from ropewalk.storage.ports.segment_store import open_store
 from ropewalk.testing.conformance.ports import check_machine
 
 S = 10**9

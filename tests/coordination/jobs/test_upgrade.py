@@ -18,8 +18,8 @@ from ropewalk.runtime.node.node import open_node
 from ropewalk.runtime.service.extensions import extend
 from ropewalk.runtime.service.handles import ServiceHandle
 from ropewalk.runtime.service.service import Service
-from ropewalk.storage.shared_memory import SharedMemory
-from ropewalk.storage.sqlite import SqliteEngine, open_folder
+from ropewalk.storage.local.shared_memory import SharedMemory
+from ropewalk.storage.local.sqlite import SqliteEngine, open_folder
 from ropewalk.testing.virtual_time import run_virtual
 from tests.runtime.test_node import Add, counters
 from tests.runtime.test_replicas import BOUNDS

@@ -15,7 +15,7 @@ from ropewalk.coordination.jobs.service import RUNS_JOBS
 from ropewalk.errors import Rejected
 from ropewalk.http import serving
 from ropewalk.runtime.service.extensions import extend
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import VirtualLoop, run_virtual, virtual_loop
 from tests.runtime.served import counters
 from tests.waiting import pause, until

@@ -9,7 +9,7 @@ from ropewalk.coordination.locks.routes import GET_CLAIMS
 from ropewalk.coordination.locks.service import coordination_of
 from ropewalk.runtime.node.node import Node, open_node
 from ropewalk.runtime.replicas.repartition import split
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 
 NAMES = [f"space-{number}/lock" for number in range(12)]
 

@@ -18,7 +18,7 @@ from ropewalk.coordination.locks.service import coordination_of
 from ropewalk.core.event_feed import Feed
 from ropewalk.errors import NotAccepted
 from ropewalk.http.server import serving
-from ropewalk.storage import event_history
+from ropewalk.storage.indexes import event_history
 from ropewalk.testing.virtual_time import VirtualLoop, run_virtual
 from tests.coordination.locks.served import both_ways
 from tests.waiting import until

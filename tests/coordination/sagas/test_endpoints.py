@@ -11,8 +11,8 @@ from ropewalk.coordination.sagas.client import answer, compensate, start, take, 
 from ropewalk.coordination.sagas.messages import TaskName, TaskView
 from ropewalk.core.event_feed import Feed
 from ropewalk.runtime.node.node import Node, open_node
-from ropewalk.storage import event_history
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.indexes import event_history
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import VirtualLoop, run_virtual
 from ropewalk.testing.workloads.travel_services import Stock, Trip, travel
 from tests.coordination.sagas.test_tasks import passed

@@ -13,7 +13,7 @@ from ropewalk.coordination.sagas.state import State
 from ropewalk.coordination.sagas.worker import working
 from ropewalk.runtime.node.node import Node, open_node
 from ropewalk.runtime.service.service import Service
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import VirtualLoop, run_virtual
 from ropewalk.testing.workloads.travel_services import PAID, travel
 from tests.coordination.sagas.test_tasks import begin, passed

@@ -17,7 +17,7 @@ from ropewalk.http.clients.client import connect
 from ropewalk.http.problems import Problem
 from ropewalk.http.server import serving
 from ropewalk.runtime.node.node import Node, open_node
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.workloads.travel_services import Stock, travel
 from tests import patient_httpx as httpx
 from tests.runtime.served import problem

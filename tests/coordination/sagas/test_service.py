@@ -26,9 +26,9 @@ from ropewalk.core.effects import Publish
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.http.companions import with_companions
 from ropewalk.runtime.node.node import Node, open_node
-from ropewalk.storage.engine import Engine
-from ropewalk.storage.memory import MemoryEngine
-from ropewalk.storage.sqlite import SqliteEngine
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.local.sqlite import SqliteEngine
+from ropewalk.storage.ports.engine import Engine
 from ropewalk.testing.virtual_time import run_virtual
 from ropewalk.testing.workloads.travel_services import PAID, Close, House, Stock, Trip, houses, travel
 from tests.coordination.sagas.test_tasks import passed

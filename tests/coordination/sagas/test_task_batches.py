@@ -20,7 +20,7 @@ from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.http.clients.client import connect
 from ropewalk.http.server import serving
 from ropewalk.runtime.node.node import open_node
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.workloads.travel_services import PAID, travel
 from tests.access.secured import secured
 from tests.coordination.sagas.test_tasks import begin, charged, in_virtual_time, travelling

@@ -19,8 +19,8 @@ from ropewalk.coordination.sagas.worker import working
 from ropewalk.errors import Rejected
 from ropewalk.runtime.node.node import Node, open_node
 from ropewalk.runtime.service.service import Service
-from ropewalk.storage.memory import MemoryEngine
-from ropewalk.storage.sqlite import SqliteEngine
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.local.sqlite import SqliteEngine
 from ropewalk.testing.virtual_time import VirtualLoop, run_virtual
 from ropewalk.testing.workloads.travel_services import PAID, houses
 from tests.coordination.sagas.test_tasks import begin, passed

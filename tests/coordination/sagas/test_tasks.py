@@ -22,10 +22,10 @@ from ropewalk.http.endpoints import CallOptions
 from ropewalk.http.problems import Problem
 from ropewalk.http.server import serving
 from ropewalk.runtime.node.node import Node, open_node
-from ropewalk.storage import event_history
-from ropewalk.storage.engine import Engine
-from ropewalk.storage.memory import MemoryEngine
-from ropewalk.storage.sqlite import SqliteEngine
+from ropewalk.storage.indexes import event_history
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.local.sqlite import SqliteEngine
+from ropewalk.storage.ports.engine import Engine
 from ropewalk.testing.virtual_time import VirtualLoop, run_virtual
 from ropewalk.testing.workloads.travel_services import Stock, Trip, travel
 from tests import patient_httpx as httpx

@@ -22,7 +22,7 @@ from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import NotAccepted
 from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition import checkpoints
-from ropewalk.storage.shared_memory import SharedMemory, SharedMemoryLog
+from ropewalk.storage.local.shared_memory import SharedMemory, SharedMemoryLog
 from ropewalk.testing.virtual_time import run_virtual
 from tests.coordination.sagas.test_tasks import passed
 from tests.waiting import until

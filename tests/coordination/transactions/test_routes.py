@@ -11,7 +11,7 @@ from ropewalk.coordination.transactions.machine import Rules
 from ropewalk.http.application import document_of
 from ropewalk.http.server import serving
 from ropewalk.runtime.node.node import open_node
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.workloads.transactions import Deposit, bank
 from tests import patient_httpx as httpx
 from tests.runtime.served import problem

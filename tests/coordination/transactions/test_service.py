@@ -23,10 +23,10 @@ from ropewalk.runtime.node.node import Node, open_node
 from ropewalk.runtime.replicas.replica_set import ReplicaSet
 from ropewalk.runtime.service.operations import DEADLINE
 from ropewalk.runtime.service.service import Service
-from ropewalk.storage.engine import Engine
-from ropewalk.storage.memory import MemoryEngine
-from ropewalk.storage.read_levels import STRONG, ReadLevel, Stale
-from ropewalk.storage.sqlite import SqliteEngine
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.local.sqlite import SqliteEngine
+from ropewalk.storage.ports.engine import Engine
+from ropewalk.storage.ports.read_levels import STRONG, ReadLevel, Stale
 from ropewalk.testing.workloads.transactions import (
     Abort,
     Account,

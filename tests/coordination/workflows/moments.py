@@ -19,9 +19,9 @@ from ropewalk.coordination.workflows.state import What
 from ropewalk.core.chain import Position
 from ropewalk.errors import Rejected
 from ropewalk.runtime.node.node import Node, open_node
-from ropewalk.storage.engine import Storage
-from ropewalk.storage.log import Log, LogRecord
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.ports.engine import Storage
+from ropewalk.storage.ports.log import Log, LogRecord
 from ropewalk.testing.virtual_time import VirtualLoop, run_virtual
 from tests.waiting import Wait
 

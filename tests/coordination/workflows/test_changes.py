@@ -12,7 +12,7 @@ from ropewalk.cli.background.workflows import misfit
 from ropewalk.coordination.workflows.client import answer, journal_page, retry, start, wait_workflow
 from ropewalk.coordination.workflows.state import State, What
 from ropewalk.errors import NotAccepted, Rejected
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
 from tests.coordination.workflows.moments import Outside, noted, shop
 

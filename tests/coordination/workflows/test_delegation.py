@@ -21,7 +21,7 @@ from ropewalk.http import serving
 from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.service.extensions import extend
 from ropewalk.runtime.service.service import Service
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests import patient_httpx as httpx
 from tests.coordination.workflows.moments import SHOP, noted, passed, shop

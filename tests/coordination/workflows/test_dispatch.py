@@ -30,7 +30,7 @@ from ropewalk.coordination.workflows.state import (
 from ropewalk.core.chain import Position
 from ropewalk.core.codec import decode_value, encode_value
 from ropewalk.core.machine import NO_ID, Batch, Event, Message, Outcome, Received, Request
-from ropewalk.storage.memory import MemorySegmentStore
+from ropewalk.storage.local.memory import MemorySegmentStore
 
 S = 10**9
 STORED = Path(__file__).parent / "stored"

@@ -12,7 +12,7 @@ from ropewalk.coordination.workflows.state import State
 from ropewalk.http.application import document_of
 from ropewalk.http.clients.client import connect
 from ropewalk.http.server import serving
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from tests import patient_httpx as httpx
 from tests.coordination.workflows.moments import SHOP
 from tests.runtime.served import problem

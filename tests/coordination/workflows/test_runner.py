@@ -17,8 +17,8 @@ from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.host.tasks import open_tasks
 from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.calls import Bounds
-from ropewalk.storage.memory import MemoryEngine
-from ropewalk.storage.sqlite import SqliteEngine
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.local.sqlite import SqliteEngine
 from ropewalk.testing.virtual_time import run_virtual
 from tests.coordination.workflows.moments import SHOP, Outside, noted, passed, shop
 from tests.runtime.test_replicas import two_nodes

@@ -30,9 +30,9 @@ from ropewalk.core.event_feed import Feed
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.host.tasks import open_tasks
 from ropewalk.runtime.node.node import Node, open_node
-from ropewalk.storage import event_history
-from ropewalk.storage.engine import Storage
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.indexes import event_history
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.ports.engine import Storage
 from ropewalk.testing.simulation.faults import FaultyLog, Odds
 from ropewalk.testing.virtual_time import VirtualLoop, run_virtual
 from tests.coordination.workflows.moments import SHOP, Outside, copy_of, passed

@@ -6,7 +6,7 @@ import time
 from ropewalk import App, Flow
 from ropewalk.events.kafka.consumer import TopicConsumer
 from ropewalk.events.kafka.source import TopicSubscription
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from tests.app.test_deadlines import overdue, started
 from tests.waiting import until
 

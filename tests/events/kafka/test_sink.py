@@ -21,7 +21,7 @@ from ropewalk.events.kafka.headers import headers_of
 from ropewalk.http.server import serving
 from ropewalk.runtime.calls.event_readers import cursor_of, list_readers
 from ropewalk.runtime.service.event_feeds import read_ends
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from tests import patient_httpx as httpx
 from tests.cli.running import ropewalk, running
 from tests.events.kafka.apps import call, expect, problem_of, reader_of, writer_to

@@ -3,7 +3,7 @@
 import asyncio
 from random import Random
 
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from tests.events.webhooks.receiver import CLOSED, TAKEN, Got, answer, receiving
 from tests.events.webhooks.shop import Clock, orders, shop
 

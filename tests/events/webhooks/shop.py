@@ -18,9 +18,9 @@ from ropewalk.events.webhooks.service import with_webhooks
 from ropewalk.events.webhooks.signatures import secret_text
 from ropewalk.net.http_client.client import HttpSender
 from ropewalk.runtime.node.node import Node
-from ropewalk.storage.engine import Engine
-from ropewalk.storage.memory import MemoryEngine
-from ropewalk.storage.read_levels import AtLeast
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.ports.engine import Engine
+from ropewalk.storage.ports.read_levels import AtLeast
 from tests.events.webhooks.receiver import Receiver
 
 SECRET = secret_text(bytes(32))

@@ -8,7 +8,7 @@ import pytest
 from ropewalk.events.webhooks import limits
 from ropewalk.events.webhooks.limits import EARLY_PAUSE_S, RETRY_DELAYS_S
 from ropewalk.events.webhooks.messages import ChangeEndpoint
-from ropewalk.storage.sqlite import SqliteEngine
+from ropewalk.storage.local.sqlite import SqliteEngine
 from tests.events.webhooks.receiver import TAKEN, Receiver, answer, receiving
 from tests.events.webhooks.shop import Clock, Shop, orders, shop
 from tests.waiting import Wait

@@ -13,7 +13,7 @@ from ropewalk.events.webhooks.signatures import verify
 from ropewalk.http.application import document_of
 from ropewalk.http.server import serving
 from ropewalk.runtime.node.node import open_node
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from tests import patient_httpx as httpx
 from tests.events.webhooks.machine import attempt, failed
 from tests.events.webhooks.receiver import TAKEN, Receiver, answer, receiving

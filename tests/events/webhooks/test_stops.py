@@ -7,8 +7,8 @@ import pytest
 from ropewalk.events.webhooks import deliveries
 from ropewalk.events.webhooks.limits import RETRY_DELAYS_S
 from ropewalk.events.webhooks.messages import ChangeEndpoint, RemoveEndpoint, Replay, Supply
-from ropewalk.storage.engine import Storage
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.ports.engine import Storage
 from tests.events.webhooks.receiver import TAKEN, Receiver, answer, receiving
 from tests.events.webhooks.shop import Clock, numbered, shop
 from tests.runtime.gated import GatedLog

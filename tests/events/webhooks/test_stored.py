@@ -6,7 +6,7 @@ from ropewalk.core import PartitionId, encode_value
 from ropewalk.events.webhooks.machine import message_key
 from ropewalk.events.webhooks.messages import Message
 from ropewalk.events.webhooks.service import endpoint_service
-from ropewalk.storage.memory import MemorySegmentStore
+from ropewalk.storage.local.memory import MemorySegmentStore
 from tests.stored import replay
 
 

@@ -13,7 +13,7 @@ from ropewalk.http.server import serving
 from ropewalk.replication.caches.changes import Cached
 from ropewalk.replication.caches.service import with_edges
 from ropewalk.runtime.service.extensions import SERVERS
-from ropewalk.storage.engine import Engine
+from ropewalk.storage.ports.engine import Engine
 from tests import patient_httpx as httpx
 
 

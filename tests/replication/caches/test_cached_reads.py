@@ -9,7 +9,7 @@ from ropewalk.errors import NotAccepted
 from ropewalk.host.tasks import Tasks, open_tasks
 from ropewalk.replication.caches.cached_reads import CachedReads, CacheStatus, Found, Loaded
 from ropewalk.storage.caches.memory import MemoryCache
-from ropewalk.storage.change_log import Change, Changes, Mark
+from ropewalk.storage.indexes.change_log import Change, Changes, Mark
 from ropewalk.testing.virtual_time import run_virtual
 
 

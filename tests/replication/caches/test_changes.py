@@ -10,7 +10,7 @@ from ropewalk.core.limits import EVENTS_KEPT
 from ropewalk.http.clients.client import ServiceClient, connect
 from ropewalk.http.problems import Problem
 from ropewalk.replication.caches.changes import GetChanges, News, changes_offer, mark_of, text_of
-from ropewalk.storage.change_log import Mark
+from ropewalk.storage.indexes.change_log import Mark
 from tests.replication.caches.books import CACHED, SET_PRICE, SetPrice, books
 
 CHANGES = changes_offer(CACHED)

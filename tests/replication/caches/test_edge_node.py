@@ -16,7 +16,7 @@ from ropewalk.replication.caches.edge_node import open_edge, open_proxy
 from ropewalk.runtime.service.handles import ServiceHandle
 from ropewalk.runtime.service.operations import Operation
 from ropewalk.storage.caches.urls import open_cache
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from tests import patient_httpx as httpx
 from tests.replication.caches.books import CACHED, Shop, books, open_shop
 from tests.storage.caches.cache_servers import Server, cache_server

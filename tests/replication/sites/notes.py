@@ -10,8 +10,8 @@ import msgspec
 from ropewalk import Applied, Entry, Service, open_node
 from ropewalk.http.server import serving
 from ropewalk.replication.sites.service import at_site, with_sites
-from ropewalk.storage.engine import Engine
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.ports.engine import Engine
 from tests import patient_httpx as httpx
 
 

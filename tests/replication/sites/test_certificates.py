@@ -20,9 +20,9 @@ from ropewalk.replication.sites.handlers import ASK, SEND, SEND_STATE
 from ropewalk.replication.sites.protocol import Asked, Page, StatePart, packed, unpacked
 from ropewalk.replication.sites.service import HttpSiteTransport, at_site, open_line, with_sites
 from ropewalk.replication.sites.signatures import proven_seals, with_own_seal
-from ropewalk.storage import event_history
-from ropewalk.storage.event_history import EventsKept
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.indexes import event_history
+from ropewalk.storage.indexes.event_history import EventsKept
+from ropewalk.storage.local.memory import MemoryEngine
 from tests import patient_httpx as httpx
 from tests.replication.sites.notes import KEYED, NOTES, Site, open_site, value_at, written
 from tests.waiting import Wait

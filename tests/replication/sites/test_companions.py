@@ -14,7 +14,7 @@ from ropewalk.events.messages import ReceivedEvent
 from ropewalk.events.subscriptions import with_subscriber
 from ropewalk.events.webhooks.service import with_webhooks
 from ropewalk.replication.sites.service import at_site, with_sites
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from tests.events.webhooks.receiver import receiving
 from tests.replication.sites.notes import Put, Site, open_site
 from tests.waiting import Wait

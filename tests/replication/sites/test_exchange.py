@@ -22,10 +22,10 @@ from ropewalk.replication.sites.protocol import Asked, Page, packed, unpacked
 from ropewalk.replication.sites.service import at_site, open_line, with_sites
 from ropewalk.runtime.node.node import open_node
 from ropewalk.runtime.service.service import Service
-from ropewalk.storage import event_history
-from ropewalk.storage.event_history import EventsKept
-from ropewalk.storage.memory import MemoryEngine
-from ropewalk.storage.read_levels import AtLeast
+from ropewalk.storage.indexes import event_history
+from ropewalk.storage.indexes.event_history import EventsKept
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.ports.read_levels import AtLeast
 from tests import patient_httpx as httpx
 from tests.replication.sites.notes import KEYED, NOTES, Put, Site, apply, open_site
 from tests.runtime.served import counters

@@ -21,7 +21,7 @@ from ropewalk.replication.sites.names import KNOWN_SITES, PRIVATE_KEY
 from ropewalk.replication.sites.protocol import Asked, Page, packed
 from ropewalk.replication.sites.service import at_site, open_line
 from ropewalk.replication.sites.signatures import with_own_seal
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from tests import patient_httpx as httpx
 from tests.replication.sites.notes import NOTES, Site, open_site, value_at, written
 from tests.waiting import Wait

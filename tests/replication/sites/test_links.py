@@ -17,8 +17,8 @@ from ropewalk.replication.sites.links import SiteTransport
 from ropewalk.replication.sites.protocol import Page, StatePart, packed
 from ropewalk.replication.sites.service import exchanging, open_line
 from ropewalk.runtime.node.node import open_node
-from ropewalk.storage.memory import MemoryEngine
-from ropewalk.storage.read_levels import AtLeast
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.ports.read_levels import AtLeast
 from tests.replication.sites.notes import KEYED, open_site
 from tests.waiting import until
 

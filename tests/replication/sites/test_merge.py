@@ -16,7 +16,7 @@ from ropewalk.replication.sites.service import exchanging, open_line, with_sites
 from ropewalk.replication.sites.versions import Merge
 from ropewalk.runtime.node.node import open_node
 from ropewalk.runtime.service.service import Service
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from tests.replication.sites.notes import KEYED, Put, open_site
 from tests.waiting import until
 

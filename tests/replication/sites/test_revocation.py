@@ -16,7 +16,7 @@ from ropewalk.replication.sites.authentication import SiteAuthenticator
 from ropewalk.replication.sites.exchange import Exchange
 from ropewalk.replication.sites.revocation import read_revoked, revoke
 from ropewalk.runtime.service.handles import Answers, ServiceHandle
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
 from tests import patient_httpx as httpx
 from tests.replication.blobs.nodes import passed

@@ -7,7 +7,7 @@ from typing import Any
 
 from ropewalk import Service, with_sites
 from ropewalk.replication.sites.protocol import Asked, packed
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from tests import patient_httpx as httpx
 from tests.replication.sites.notes import Put, apply, open_site
 from tests.waiting import Wait

@@ -10,8 +10,8 @@ from ropewalk import open_node
 from ropewalk.core.chain import Position
 from ropewalk.errors import OutcomeUnknown
 from ropewalk.replication.sites.service import at_site
-from ropewalk.storage.log import LogRecord
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.shared_memory import SharedMemory
+from ropewalk.storage.ports.log import LogRecord
 from ropewalk.testing.virtual_time import run_virtual
 from tests.replication.sites.notes import NOTES, Put, Site, open_site, value_at, written
 from tests.waiting import Wait

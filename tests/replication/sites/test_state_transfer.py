@@ -16,7 +16,7 @@ from ropewalk.replication.sites.protocol import AskedState, StatePart, packed
 from ropewalk.replication.sites.service import exchanging, open_line
 from ropewalk.replication.sites.versions import Version
 from ropewalk.runtime.node.node import Node, open_node
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
 from tests.coordination.sagas.test_tasks import passed
 from tests.replication.sites.notes import KEYED

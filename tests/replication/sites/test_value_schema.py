@@ -11,7 +11,7 @@ from ropewalk.replication.sites.exchange import Exchange
 from ropewalk.replication.sites.handlers import answer
 from ropewalk.replication.sites.service import exchanging
 from ropewalk.runtime.node.node import Node
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
 from tests.coordination.sagas.test_tasks import passed
 from tests.replication.sites.notes import Put

@@ -25,8 +25,8 @@ from ropewalk.runtime.partition.calls import Bounds
 from ropewalk.runtime.service.extensions import BACKUP_BLOBS, extend
 from ropewalk.runtime.service.service import Companion
 from ropewalk.storage.blobs.files import FileBlobs
-from ropewalk.storage.memory import MemoryEngine
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual
 from tests.runtime.test_handles import COUNTERS
 from tests.runtime.test_replicas import passed

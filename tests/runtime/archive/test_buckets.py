@@ -12,9 +12,9 @@ import pytest
 from ropewalk import open_node
 from ropewalk.errors import Rejected
 from ropewalk.runtime.archive.archiver import Archiver
-from ropewalk.storage.buckets import open_bucket
-from ropewalk.storage.memory import MemoryEngine
-from ropewalk.storage.sqlite import SqliteEngine, open_folder
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.local.sqlite import SqliteEngine, open_folder
+from ropewalk.storage.transfer.buckets import open_bucket
 from tests.object_store import object_store
 from tests.runtime.town import Fill, town
 from tests.waiting import until

@@ -10,7 +10,7 @@ from ropewalk.runtime.archive.layout import FORMAT, SHARD_STEPS, Base, BaseId, F
 from ropewalk.runtime.archive.pruning import prune
 from ropewalk.runtime.archive.store import ArchiveStore, Timeline
 from ropewalk.runtime.archive.timeline_writer import CLOCK_JUMP_NS
-from ropewalk.storage.backup_format import Head
+from ropewalk.storage.transfer.backup_format import Head
 from tests.runtime.archive.test_archive import Bucket
 
 DAY = 86_400 * 10**9

@@ -14,8 +14,8 @@ from ropewalk.core.partition import Partition
 from ropewalk.errors import Damaged, NotAccepted
 from ropewalk.host.tasks import is_set_within
 from ropewalk.runtime.partition.checkpoints import Checkpoints
-from ropewalk.storage.engine import Storage
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.shared_memory import SharedMemory
+from ropewalk.storage.ports.engine import Storage
 from ropewalk.storage.urls import open_engine
 from ropewalk.testing.virtual_time import run_virtual
 from tests.runtime.counter import counter

@@ -8,7 +8,7 @@ import pytest
 from ropewalk.host.linger import LINGER_MAX_S, Linger
 from ropewalk.runtime.partition.group_commit import GroupCommit
 from ropewalk.runtime.partition.local import lead
-from ropewalk.storage.memory import MemoryLog
+from ropewalk.storage.local.memory import MemoryLog
 from ropewalk.testing.simulation.concurrent_calls import run_concurrently
 from ropewalk.testing.verdict import Passed
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop

@@ -21,10 +21,10 @@ from ropewalk.runtime.partition.calls import Bounds
 from ropewalk.runtime.partition.inbox import Inbox
 from ropewalk.runtime.partition.local import LocalPartition, lead
 from ropewalk.runtime.partition.writer import Identity
-from ropewalk.storage.engine import Engine
-from ropewalk.storage.memory import MemoryEngine, MemoryLog
-from ropewalk.storage.read_levels import AtLeast
-from ropewalk.storage.sqlite import SqliteEngine
+from ropewalk.storage.local.memory import MemoryEngine, MemoryLog
+from ropewalk.storage.local.sqlite import SqliteEngine
+from ropewalk.storage.ports.engine import Engine
+from ropewalk.storage.ports.read_levels import AtLeast
 from ropewalk.testing.virtual_time import run_virtual
 from tests.runtime.town import SOURCE, TARGET, Bring, Fill, Pay, PayLater, town
 from tests.waiting import Wait, until

@@ -20,12 +20,12 @@ from ropewalk.runtime.partition.calls import Bounds
 from ropewalk.runtime.partition.local import LocalPartition, lead
 from ropewalk.runtime.partition.writer import Draft, Identity, Writer
 from ropewalk.runtime.service.handles import Answers
-from ropewalk.storage.engine import Storage
-from ropewalk.storage.log import LogRecord, Overtaken
-from ropewalk.storage.memory import MemoryEngine, MemoryLog
-from ropewalk.storage.read_levels import AtLeast, Stale
-from ropewalk.storage.shared_memory import CommonLog
-from ropewalk.storage.sqlite import SqliteEngine
+from ropewalk.storage.local.memory import MemoryEngine, MemoryLog
+from ropewalk.storage.local.shared_memory import CommonLog
+from ropewalk.storage.local.sqlite import SqliteEngine
+from ropewalk.storage.ports.engine import Storage
+from ropewalk.storage.ports.log import LogRecord, Overtaken
+from ropewalk.storage.ports.read_levels import AtLeast, Stale
 from ropewalk.testing.virtual_time import VirtualLoop, run_virtual
 from tests.runtime.counter import Add, AddAt, counter, request
 from tests.runtime.gated import GatedLog

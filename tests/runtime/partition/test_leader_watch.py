@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from ropewalk import open_node
 from ropewalk.runtime.partition.leader_watch import LeaderWatch
 from ropewalk.runtime.partition.replica import Replica
-from ropewalk.storage.shared_memory import CommonLog, SharedMemory
+from ropewalk.storage.local.shared_memory import CommonLog, SharedMemory
 from ropewalk.testing.virtual_time import run_virtual
 from tests.runtime.test_handles import COUNTERS
 from tests.runtime.test_replicas import ANY, Counting, Silent, add, passed

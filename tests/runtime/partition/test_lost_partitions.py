@@ -9,9 +9,9 @@ from ropewalk import Service, open_node
 from ropewalk.core.chain import START, Position
 from ropewalk.errors import Damaged
 from ropewalk.runtime.partition.recovery import check_none_lost
-from ropewalk.storage.engine import Storage
-from ropewalk.storage.log import LogRecord
-from ropewalk.storage.shared_memory import CommonLog, SharedMemory
+from ropewalk.storage.local.shared_memory import CommonLog, SharedMemory
+from ropewalk.storage.ports.engine import Storage
+from ropewalk.storage.ports.log import LogRecord
 from ropewalk.testing.virtual_time import run_virtual
 from tests.runtime.counter import Add, Command, apply
 

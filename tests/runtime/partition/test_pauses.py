@@ -8,7 +8,7 @@ import pytest
 from ropewalk import open_node
 from ropewalk.errors import NotAccepted
 from ropewalk.runtime.node.node import Node
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.shared_memory import SharedMemory
 from tests.runtime.test_handles import COUNTERS
 from tests.runtime.test_replicas import add
 

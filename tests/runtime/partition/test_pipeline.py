@@ -22,8 +22,8 @@ from ropewalk.runtime.partition.local import lead
 from ropewalk.runtime.partition.log_scrubber import find_damage
 from ropewalk.runtime.partition.recovery import catch_up
 from ropewalk.runtime.partition.writer import Identity
-from ropewalk.storage import shared_memory
-from ropewalk.storage.shared_memory import CommonLog, SharedMemory, SharedMemoryLog
+from ropewalk.storage.local import shared_memory
+from ropewalk.storage.local.shared_memory import CommonLog, SharedMemory, SharedMemoryLog
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.runtime.counter import Add, Break, Command, apply, counter, request
 from tests.runtime.partition.test_leader import IDENTITY, memory, seconds_pass, totals, value

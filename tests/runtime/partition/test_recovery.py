@@ -18,9 +18,9 @@ from ropewalk.runtime.partition.calls import Bounds
 from ropewalk.runtime.partition.local import lead
 from ropewalk.runtime.partition.recovery import catch_up, load_snapshot
 from ropewalk.runtime.partition.writer import Identity
-from ropewalk.storage.engine import Engine, Storage
-from ropewalk.storage.memory import MemorySegmentStore, MemorySnapshots
-from ropewalk.storage.snapshots import StoredSnapshots, copy_snapshot
+from ropewalk.storage.local.memory import MemorySegmentStore, MemorySnapshots
+from ropewalk.storage.ports.engine import Engine, Storage
+from ropewalk.storage.ports.snapshots import StoredSnapshots, copy_snapshot
 from ropewalk.storage.urls import open_engine
 from tests.runtime.counter import Add, Break, Command, apply, counter, request
 

@@ -8,7 +8,7 @@ import pytest
 
 from ropewalk import open_engine, open_node
 from ropewalk.runtime.service.service import Service
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.storage.nats.local_servers import LocalServers
 from tests.runtime.test_backup import (
     FULL,

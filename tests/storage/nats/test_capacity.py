@@ -23,13 +23,13 @@ from ropewalk.host.ports import claim_ports
 from ropewalk.host.retry_loops import retry
 from ropewalk.http.builtin_routes.health import health_of
 from ropewalk.runtime.partition.recovery import has_records_after
-from ropewalk.storage.log import Log, LogFull, Trimmed
 from ropewalk.storage.nats.capacity import Capacity
 from ropewalk.storage.nats.connection import connect
 from ropewalk.storage.nats.engine import NatsEngine, open_nats
 from ropewalk.storage.nats.local_servers import LocalServers, Ports
 from ropewalk.storage.nats.log import NatsLog, names_of
 from ropewalk.storage.nats.reports import Peer, RaftGroup, ServerReport, server_warnings
+from ropewalk.storage.ports.log import Log, LogFull, Trimmed
 from tests.runtime.served import Add, counters
 from tests.storage.journals import BOUNDS, Note, journals, noted
 from tests.waiting import Wait, pause, until

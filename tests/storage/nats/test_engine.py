@@ -15,8 +15,6 @@ from nats.aio.client import Client
 from ropewalk.core.chain import START, Position
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.host.ports import claim_ports
-from ropewalk.storage import snapshot_transfer
-from ropewalk.storage.log import PlacedLog, SharedLog
 from ropewalk.storage.nats import engine as engine_module
 from ropewalk.storage.nats import local_servers as servers
 from ropewalk.storage.nats.connection import ApiError, Connection, Refused, connect
@@ -24,6 +22,8 @@ from ropewalk.storage.nats.engine import NatsEngine
 from ropewalk.storage.nats.local_servers import LocalServers, Ports
 from ropewalk.storage.nats.log import NatsLog, names_of
 from ropewalk.storage.nats.streams import TooFewServers
+from ropewalk.storage.ports.log import PlacedLog, SharedLog
+from ropewalk.storage.transfer import snapshot_transfer
 from ropewalk.storage.urls import open_engine
 from ropewalk.testing.conformance.ports import ENGINE_CHECKS, SHARED_CHECKS, EngineCheck
 from ropewalk.testing.virtual_time import run_virtual

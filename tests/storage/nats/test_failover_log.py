@@ -14,15 +14,15 @@ import pytest
 from ropewalk import open_engine
 from ropewalk.core.chain import Position
 from ropewalk.errors import NotAccepted, OutcomeUnknown
-from ropewalk.storage import failover_log
-from ropewalk.storage.engine import Storage
-from ropewalk.storage.log import Log
+from ropewalk.storage.failover import failover_log
 from ropewalk.storage.nats import engine as engine_module
 from ropewalk.storage.nats.engine import NatsEngine
 from ropewalk.storage.nats.failover_log import NatsFailoverLog, NatsSingleLog
 from ropewalk.storage.nats.local_servers import LocalServers
 from ropewalk.storage.nats.log import NatsLog
 from ropewalk.storage.nats.streams import TooFewServers
+from ropewalk.storage.ports.engine import Storage
+from ropewalk.storage.ports.log import Log
 from ropewalk.testing.conformance.ports import ENGINE_CHECKS, SHARED_CHECKS, EngineCheck, payloads
 from tests.storage.nats.conftest import running
 from tests.storage.nats.test_engine import NUMBERS, Renamed, leader_of

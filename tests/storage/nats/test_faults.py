@@ -11,11 +11,11 @@ import pytest
 
 from ropewalk.core.chain import START, Position
 from ropewalk.errors import NotAccepted, OutcomeUnknown
-from ropewalk.storage.log import Log, SharedLog
 from ropewalk.storage.nats import engine
 from ropewalk.storage.nats.engine import NatsEngine
 from ropewalk.storage.nats.local_servers import LocalServers
 from ropewalk.storage.nats.streams import TooFewServers
+from ropewalk.storage.ports.log import Log, SharedLog
 from ropewalk.testing.conformance.ports import ENGINE_CHECKS, SHARED_CHECKS, EngineCheck, payloads
 from tests.storage.nats.cut import cuttable
 from tests.storage.nats.test_engine import NUMBERS, Renamed

@@ -7,9 +7,9 @@ from pathlib import Path
 
 from ropewalk.errors import NotAccepted, OutcomeUnknown
 from ropewalk.host.ports import claim_ports
-from ropewalk.storage.log import LocatedLog
 from ropewalk.storage.nats.failover_log import NatsFailoverLog
 from ropewalk.storage.nats.local_servers import LocalServers, Ports
+from ropewalk.storage.ports.log import LocatedLog
 from ropewalk.storage.urls import open_engine
 from tests.waiting import Wait
 

@@ -31,11 +31,11 @@ from ropewalk.net.tcp_rpc import Address
 from ropewalk.net.urls import without_password
 from ropewalk.runtime.backups.restore import restore
 from ropewalk.runtime.node.node import Node
-from ropewalk.storage.backup_format import End, Head, Part, PartitionAt, Records
-from ropewalk.storage.engine import Engine, Storage
-from ropewalk.storage.log import SharedLog
+from ropewalk.storage.ports.engine import Engine, Storage
+from ropewalk.storage.ports.log import SharedLog
 from ropewalk.storage.postgresql import connections, log, rpc
 from ropewalk.storage.postgresql.rpc import Reachability
+from ropewalk.storage.transfer.backup_format import End, Head, Part, PartitionAt, Records
 from ropewalk.storage.urls import folder_of, open_engine
 from ropewalk.testing.conformance.ports import ENGINE_CHECKS, SHARED_CHECKS, EngineCheck, payloads
 from tests import patient_httpx as httpx

@@ -10,7 +10,7 @@ from ropewalk import open_node
 from ropewalk.errors import RopewalkError
 from ropewalk.http.builtin_routes.health import health_of
 from ropewalk.runtime.replicas.partition_count import with_partitions
-from ropewalk.storage.files import FileSnapshots
+from ropewalk.storage.local.files import FileSnapshots
 from ropewalk.storage.postgresql.instances import mark_kept, move_kept, open_instance
 from ropewalk.storage.urls import open_engine
 from tests.runtime.test_handles import COUNTERS, Add

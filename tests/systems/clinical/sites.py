@@ -11,9 +11,9 @@ import msgspec
 from ropewalk import open_node
 from ropewalk.http.server import serving
 from ropewalk.replication.sites.service import at_site
-from ropewalk.storage.engine import Engine
-from ropewalk.storage.event_history import EventsKept
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.indexes.event_history import EventsKept
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.ports.engine import Engine
 from ropewalk.systems.clinical.service import clinical_with
 from tests import patient_httpx as httpx
 

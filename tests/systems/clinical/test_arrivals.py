@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from ropewalk.core.limits import EVENTS_BYTES_KEPT
-from ropewalk.storage.event_history import EventsKept
+from ropewalk.storage.indexes.event_history import EventsKept
 from ropewalk.systems.clinical.fhir.validation import check
 from tests.systems.clinical.sites import Json, Site, consent, keys_in, link_in, observation, open_site, patient
 from tests.systems.clinical.test_bulk_export import WHO, exported, keys, lines

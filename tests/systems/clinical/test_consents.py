@@ -8,7 +8,7 @@ import pytest
 
 from ropewalk import open_node
 from ropewalk.replication.sites.service import at_site
-from ropewalk.storage.memory import MemoryEngine, MemorySegmentStore
+from ropewalk.storage.local.memory import MemoryEngine, MemorySegmentStore
 from ropewalk.systems.clinical import messages, service
 from ropewalk.systems.clinical.consents import CORRECT, Access, denies, problems_of
 from ropewalk.systems.clinical.fhir.codec import write

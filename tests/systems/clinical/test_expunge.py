@@ -10,7 +10,7 @@ from ropewalk.core import NO_ID, Batch, Request, decode_value, encode_message, e
 from ropewalk.core.chain import Position
 from ropewalk.host import now_ns
 from ropewalk.replication.sites.service import at_site
-from ropewalk.storage.memory import MemorySegmentStore
+from ropewalk.storage.local.memory import MemorySegmentStore
 from ropewalk.systems.clinical import failed_uploads
 from ropewalk.systems.clinical.chunks import CHUNK_BYTES, CHUNK_KEY
 from ropewalk.systems.clinical.messages import Asked, Command, Erase, Look, Restricted, StoreChunk

@@ -5,7 +5,7 @@ from http import HTTPStatus
 from random import Random
 
 from ropewalk.core.limits import EVENTS_BYTES_KEPT
-from ropewalk.storage.event_history import EventsKept
+from ropewalk.storage.indexes.event_history import EventsKept
 from tests.systems.clinical.sites import Json, Site, consent, link_in, observation, open_site, patient
 from tests.systems.clinical.test_large_files import download, upload
 

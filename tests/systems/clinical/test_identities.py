@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from ropewalk.replication.sites.service import at_site
-from ropewalk.storage.memory import MemoryEngine, MemorySegmentStore
+from ropewalk.storage.local.memory import MemoryEngine, MemorySegmentStore
 from ropewalk.systems.clinical.service import clinical
 from tests.stored import records_in, replay
 from tests.systems.clinical.sites import Json, Site, consent, document, observation, open_site, patient

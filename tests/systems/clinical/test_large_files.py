@@ -12,8 +12,8 @@ from random import Random
 import pytest
 
 from ropewalk.core.codec import decode_value, encode_value
-from ropewalk.storage.memory import MemorySegmentStore
-from ropewalk.storage.sqlite import SqliteEngine
+from ropewalk.storage.local.memory import MemorySegmentStore
+from ropewalk.storage.local.sqlite import SqliteEngine
 from ropewalk.systems.clinical.binary_reader import decoded, string_start
 from ropewalk.systems.clinical.chunks import CHUNK_BYTES, CHUNK_KEY, file_in
 from ropewalk.systems.clinical.limits import BINARY_BYTES_MAX

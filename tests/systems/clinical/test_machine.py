@@ -10,9 +10,9 @@ from ropewalk.core.codec import decode_value, encode_message, encode_value
 from ropewalk.core.machine import NO_ID, Batch, Machine, Request
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.replication.sites.service import at_site
-from ropewalk.storage.files import FileSegmentStore
-from ropewalk.storage.memory import MemorySegmentStore
-from ropewalk.storage.segment_store import SegmentStore
+from ropewalk.storage.local.files import FileSegmentStore
+from ropewalk.storage.local.memory import MemorySegmentStore
+from ropewalk.storage.ports.segment_store import SegmentStore
 from ropewalk.systems.clinical.audit_trail import Audited, Trail, asking_trail, line_of
 from ropewalk.systems.clinical.machine import ASK_HAS_CONSENTS, ASK_HOMES, VERSION
 from ropewalk.systems.clinical.messages import (

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from ropewalk.storage.inverted_index import IndexDocument, IndexProgress, IndexRange, InvertedIndex
+from ropewalk.storage.indexes.inverted_index import IndexDocument, IndexProgress, IndexRange, InvertedIndex
 from ropewalk.systems.clinical import search as matching
 from ropewalk.systems.clinical.fhir.index_entries import index
 from ropewalk.systems.clinical.fhir.search import parse

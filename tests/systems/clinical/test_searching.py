@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from ropewalk.storage.inverted_index import IndexDocument
-from ropewalk.storage.memory import MemoryEngine
-from ropewalk.storage.sqlite import SqliteEngine
+from ropewalk.storage.indexes.inverted_index import IndexDocument
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.local.sqlite import SqliteEngine
 from ropewalk.systems.clinical import search_index
 from ropewalk.systems.clinical.audit_trail import Audited, line_of
 from ropewalk.systems.clinical.messages import Asked

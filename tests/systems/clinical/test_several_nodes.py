@@ -12,7 +12,7 @@ import pytest
 
 from ropewalk.net.security.local_key import LOCAL_KEY_HEADER, own_key
 from ropewalk.replication.sites import at_site
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.storage.urls import open_engine
 from ropewalk.systems.clinical.service import clinical_with
 from tests import patient_httpx as httpx

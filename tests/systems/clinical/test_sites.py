@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from ropewalk.storage.engine import Engine
-from ropewalk.storage.memory import MemoryEngine
-from ropewalk.storage.sqlite import SqliteEngine
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.local.sqlite import SqliteEngine
+from ropewalk.storage.ports.engine import Engine
 from tests.systems.clinical.sites import Json, Site, consent, open_site, patient
 
 

@@ -11,7 +11,7 @@ import pytest
 from ropewalk import Service
 from ropewalk.errors import Rejected
 from ropewalk.replication.sites import at_site
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.systems.clinical.service import clinical_with
 from ropewalk.systems.clinical.strong import StrongPolicy
 from tests.access.secured import access_folder, secured

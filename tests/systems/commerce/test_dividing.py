@@ -13,8 +13,8 @@ from ropewalk import open_node
 from ropewalk.cli.data.restore import restore
 from ropewalk.cli.data.split import split
 from ropewalk.http.server import serving
-from ropewalk.storage.identity import FolderRegister, resume_all
-from ropewalk.storage.sqlite import SqliteEngine
+from ropewalk.storage.local.identity import FolderRegister, resume_all
+from ropewalk.storage.local.sqlite import SqliteEngine
 from ropewalk.systems.commerce.service import commerce_with
 from tests import patient_httpx as httpx
 from tests.runtime.test_backup import back_up

@@ -13,8 +13,8 @@ from ropewalk import open_node
 from ropewalk.cli.data.restore import restore
 from ropewalk.errors import Rejected
 from ropewalk.http.server import serving
-from ropewalk.storage.identity import FolderRegister, resume_all
-from ropewalk.storage.sqlite import SqliteEngine
+from ropewalk.storage.local.identity import FolderRegister, resume_all
+from ropewalk.storage.local.sqlite import SqliteEngine
 from ropewalk.systems.logistics.repartition import logistics_to_divide
 from ropewalk.systems.logistics.service import logistics_with
 from tests import patient_httpx as httpx

@@ -13,7 +13,7 @@ from ropewalk.errors import Rejected
 from ropewalk.events.messages import ReceivedEvent
 from ropewalk.host.ports import claim_ports
 from ropewalk.http.server import serving
-from ropewalk.storage.event_history import EventsKept
+from ropewalk.storage.indexes.event_history import EventsKept
 from ropewalk.systems.logistics.devices.routes import device_operations
 from ropewalk.systems.logistics.service import logistics_with
 from ropewalk.systems.logistics.stages import Stage, joined

@@ -10,7 +10,7 @@ import pytest
 
 from ropewalk.http.server import serving
 from ropewalk.runtime.node.node import open_node
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.systems.media.limits import VIEWERS_MAX
 from ropewalk.systems.media.pending_uploads import Arriving
 from ropewalk.systems.media.service import media_with

@@ -14,7 +14,7 @@ from ropewalk.http.server import serving
 from ropewalk.net.resilience.retries import RetryPolicy
 from ropewalk.runtime.node.node import open_node
 from ropewalk.runtime.service.extensions import SERVERS
-from ropewalk.storage.sqlite import SqliteEngine
+from ropewalk.storage.local.sqlite import SqliteEngine
 from ropewalk.systems.media import publish_routes
 from ropewalk.systems.media.edges import open_media_edge
 from ropewalk.systems.media.pending_uploads import Arriving

@@ -7,7 +7,7 @@ import msgspec
 from ropewalk.host.system import now_ns
 from ropewalk.runtime.node.node import open_node
 from ropewalk.storage.blobs.port import BlobHasher
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.systems.media.cleanup import clean_up
 from ropewalk.systems.media.limits import UNNAMED_S
 from ropewalk.systems.media.messages import ListTitles, MediaList, Named, PutFile, PutList, Segment

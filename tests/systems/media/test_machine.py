@@ -14,7 +14,7 @@ from ropewalk.core.effects import At
 from ropewalk.core.keyed import Applied, Entry
 from ropewalk.core.refusals import Refused
 from ropewalk.storage.blobs.port import BlobHasher, BlobRef
-from ropewalk.storage.memory import MemorySegmentStore
+from ropewalk.storage.local.memory import MemorySegmentStore
 from ropewalk.systems.media.limits import RECORDED_MAX, UNNAMED_S
 from ropewalk.systems.media.machine import RULES, answer, apply, version_of
 from ropewalk.systems.media.messages import (

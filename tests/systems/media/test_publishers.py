@@ -6,7 +6,7 @@ from ropewalk import open_node
 from ropewalk.errors import NotAccepted
 from ropewalk.host.ports import claim_ports
 from ropewalk.replication.caches import Group, Role
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.systems.media.publishers import wait_for_publishers
 from ropewalk.systems.media.service import titles_with
 

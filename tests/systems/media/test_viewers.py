@@ -14,7 +14,7 @@ from ropewalk.errors import NotAccepted
 from ropewalk.runtime.service.handles import Reply
 from ropewalk.storage.blobs.files import FileBlobs
 from ropewalk.storage.blobs.port import BlobHasher, BlobReader, BlobRef
-from ropewalk.storage.read_levels import ANY_STALENESS, ReadLevel
+from ropewalk.storage.ports.read_levels import ANY_STALENESS, ReadLevel
 from ropewalk.systems.media import viewers as module
 from ropewalk.systems.media.messages import File, GetTitle, Title, Version
 from ropewalk.systems.media.playback_routes import Playing

@@ -13,7 +13,7 @@ from ropewalk.errors import Rejected
 from ropewalk.runtime.backups.restore import restore_divided
 from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.service.service import Service
-from ropewalk.storage.sqlite import SqliteEngine
+from ropewalk.storage.local.sqlite import SqliteEngine
 from ropewalk.systems.payments.banks.addresses import shard_of
 from ropewalk.systems.payments.cards.tokens import card_number, new_key
 from ropewalk.systems.payments.machine import PaymentsMachine

@@ -11,7 +11,7 @@ import pytest
 from ropewalk.core import partition
 from ropewalk.core.chain import Head, Link, Position
 from ropewalk.runtime.partition.leader import Leader
-from ropewalk.storage.shared_memory import SharedMemoryLog
+from ropewalk.storage.local.shared_memory import SharedMemoryLog
 from ropewalk.testing.cluster import simulated_nodes
 from ropewalk.testing.cluster.simulated_nodes import run_nodes
 from ropewalk.testing.verdict import Violation

@@ -12,8 +12,8 @@ from ropewalk.core.codec import checksum
 from ropewalk.core.keyed import KeyedMachine
 from ropewalk.core.machine import Batch, Message, Outcome, Received, Request
 from ropewalk.errors import Bug, Damaged
-from ropewalk.storage.log import LogRecord
-from ropewalk.storage.memory import MemoryEngine, MemoryLog, MemorySegmentStore, MemorySnapshots
+from ropewalk.storage.local.memory import MemoryEngine, MemoryLog, MemorySegmentStore, MemorySnapshots
+from ropewalk.storage.ports.log import LogRecord
 from ropewalk.testing.conformance.ports import ENGINE_CHECKS, check_batching, check_machine
 from tests.runtime.counter import Add, AddAt, counter, request
 

@@ -13,8 +13,8 @@ from ropewalk.core.proposal import Proposal
 from ropewalk.runtime.partition.leader import Leader
 from ropewalk.runtime.partition.pipeline import Pipeline
 from ropewalk.runtime.service.handles import Answers
-from ropewalk.storage import stream_failover
-from ropewalk.storage.failover_log import FailoverLog
+from ropewalk.storage.failover import stream_failover
+from ropewalk.storage.failover.failover_log import FailoverLog
 from ropewalk.testing.simulation.concurrent_calls import run_concurrently
 from ropewalk.testing.simulation.single_partition import run_single_partition
 from ropewalk.testing.simulation.slow_links import slow_streams

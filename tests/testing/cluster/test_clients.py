@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from ropewalk.storage.shared_memory import MemoryRpcTransport
+from ropewalk.storage.local.shared_memory import MemoryRpcTransport
 from ropewalk.testing.cluster.clients import Callers, Region, all_answered, region_of
 from ropewalk.testing.cluster.timeline import Harm
 from ropewalk.testing.virtual_time import run_virtual

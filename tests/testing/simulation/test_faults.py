@@ -10,7 +10,7 @@ import pytest
 from ropewalk.core.chain import START, Position
 from ropewalk.core.mailbox import Delivery
 from ropewalk.errors import NotAccepted, OutcomeUnknown
-from ropewalk.storage.memory import MemoryLog, MemoryMarker, MemorySnapshots
+from ropewalk.storage.local.memory import MemoryLog, MemoryMarker, MemorySnapshots
 from ropewalk.testing.simulation.faults import FaultyLog, FaultyMarker, FaultySnapshots, FaultyTransport, Odds
 from ropewalk.testing.virtual_time import run_virtual
 

@@ -10,7 +10,7 @@ from ropewalk.core.event_feed import Feed
 from ropewalk.net.security.certificates import Credentials, Signer
 from ropewalk.replication.sites.authentication import SiteAuthenticator
 from ropewalk.replication.sites.exchange import Exchange
-from ropewalk.storage import event_history
+from ropewalk.storage.indexes import event_history
 from ropewalk.testing.simulation.sites import run_sites
 from ropewalk.testing.verdict import Passed, Violation
 

@@ -12,7 +12,7 @@ from ropewalk.core.machine import Machine
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.events.messages import ReceivedEvent
 from ropewalk.events.subscriptions import with_subscriber
-from ropewalk.storage.segment_store import SegmentStore
+from ropewalk.storage.ports.segment_store import SegmentStore
 from ropewalk.testing.simulation.command_generator import CannotGenerateCommand, CommandGenerator
 from ropewalk.testing.simulation.instrumentation import Instrumentation
 from ropewalk.testing.simulation.multi_partition import Simulation

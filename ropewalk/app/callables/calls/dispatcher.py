@@ -34,7 +34,7 @@ from ropewalk.runtime.calls.placed_partition import level_at
 from ropewalk.runtime.calls.read_dispatch import ReadRerouting
 from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.service.handles import Answers, PartitionHandle, ReadAnswer, ServiceHandle
-from ropewalk.storage.read_levels import STRONG
+from ropewalk.storage.ports.read_levels import STRONG
 
 T = TypeVar("T")
 

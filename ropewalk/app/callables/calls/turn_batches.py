@@ -39,7 +39,7 @@ from ropewalk.runtime.calls.dispatch import Dispatch, Outcomes
 from ropewalk.runtime.calls.placed_partition import remote_leader_of
 from ropewalk.runtime.calls.read_dispatch import ReadDispatch, ReadOutcomes
 from ropewalk.runtime.service.handles import PartitionHandle, ReadAnswer, ServiceHandle
-from ropewalk.storage.read_levels import AtLeast, ReadLevel
+from ropewalk.storage.ports.read_levels import AtLeast, ReadLevel
 
 _Answer = tuple[bytes, VectorClock]
 

@@ -32,7 +32,7 @@ from ropewalk.errors import NotAccepted, Rejected, RopewalkError, sentence
 from ropewalk.net.urls import without_password
 from ropewalk.runtime.service.operations import BYTES
 from ropewalk.runtime.service.system_tables import SystemTables
-from ropewalk.storage.backup_format import Head, SnapshotsRequest, StepRequest
+from ropewalk.storage.transfer.backup_format import Head, SnapshotsRequest, StepRequest
 
 
 class Mirrored(msgspec.Struct, frozen=True):

@@ -31,7 +31,7 @@ from ropewalk.cli_toolkit.client import Denied, NoService, Refusal, json_with, o
 from ropewalk.cli_toolkit.terminal import say
 from ropewalk.core.limits import DEADLINE_MAX_S
 from ropewalk.errors import Rejected, sentence
-from ropewalk.storage.run_folders import run_folder
+from ropewalk.storage.local.run_folders import run_folder
 
 _RESULT: Final = json_with(columns=[str], types=[str], rows=[list])
 _CLASSES: Final = {"DECIMAL": Decimal, "DOUBLE": float, "TIMESTAMP": datetime, "INTERVAL": timedelta, "BLOB": bytes}

@@ -35,11 +35,11 @@ from ropewalk.errors import Rejected, invariant
 from ropewalk.host.system import now_ns
 from ropewalk.runtime.backups.restore import restore
 from ropewalk.runtime.partition.recovery import created_with, recover
-from ropewalk.storage.backup_format import Frame, Head
-from ropewalk.storage.engine import Engine
-from ropewalk.storage.segment_store import open_store
-from ropewalk.storage.snapshots import read_snapshot
-from ropewalk.storage.sqlite import SqliteEngine, open_folder
+from ropewalk.storage.local.sqlite import SqliteEngine, open_folder
+from ropewalk.storage.ports.engine import Engine
+from ropewalk.storage.ports.segment_store import open_store
+from ropewalk.storage.ports.snapshots import read_snapshot
+from ropewalk.storage.transfer.backup_format import Frame, Head
 
 T = TypeVar("T")
 

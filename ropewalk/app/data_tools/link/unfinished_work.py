@@ -29,7 +29,7 @@ from ropewalk.coordination.workflows.state import State
 from ropewalk.runtime.calls.inspections import Inspection
 from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.local import LocalPartition
-from ropewalk.storage.read_levels import STRONG
+from ropewalk.storage.ports.read_levels import STRONG
 
 _TIMERS_MAX: Final = 10_000
 

@@ -25,7 +25,7 @@ from ropewalk.core import chain
 from ropewalk.core.codec import decode_record
 from ropewalk.core.mailbox import Evaluated, Purge
 from ropewalk.errors import Damaged, RopewalkError
-from ropewalk.storage.backup_format import (
+from ropewalk.storage.transfer.backup_format import (
     PIECE_BYTES,
     Frame,
     FrameWriter,

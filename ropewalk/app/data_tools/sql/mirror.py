@@ -61,8 +61,8 @@ from ropewalk.app.state_machine.spanning_commands.undelivered import Undelivered
 from ropewalk.core.codec import checksum
 from ropewalk.core.partitioning import log_name
 from ropewalk.errors import Rejected
-from ropewalk.storage.backup_format import Head, positions_of
-from ropewalk.storage.identity import DataIdentity
+from ropewalk.storage.local.identity import DataIdentity
+from ropewalk.storage.transfer.backup_format import Head, positions_of
 
 _FORMAT: Final = 2
 """Format 2 adds the table `VALUES`. A mirror without it is copied again."""

@@ -27,8 +27,8 @@ from ropewalk.app.data_tools.sql.changes import ChangeReader
 from ropewalk.app.data_tools.sql.mirror_run import MirrorRun
 from ropewalk.app.state_machine.execution.mirror_reports import MirrorCondition
 from ropewalk.errors import NotAccepted, RopewalkError, sentence
-from ropewalk.storage.backup_format import PIECE_BYTES, StepRequest
-from ropewalk.storage.run_folders import run_folder
+from ropewalk.storage.local.run_folders import run_folder
+from ropewalk.storage.transfer.backup_format import PIECE_BYTES, StepRequest
 
 SETTINGS_VARIABLE: Final = "ROPEWALK_MIRROR_SETTINGS"
 

@@ -37,7 +37,7 @@ from ropewalk.errors import RopewalkError, sentence
 from ropewalk.host.tasks import background_tasks, is_set_within, open_tasks
 from ropewalk.runtime.backups.backup import open_step_or_backup
 from ropewalk.runtime.node.node import Node
-from ropewalk.storage.backup_format import StepRequest
+from ropewalk.storage.transfer.backup_format import StepRequest
 
 LOG = logging.getLogger("ropewalk")
 

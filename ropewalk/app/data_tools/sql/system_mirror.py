@@ -29,9 +29,9 @@ from ropewalk.app.data_tools.sql.values import ValueNotes, rounding_note
 from ropewalk.core.codec import checksum, encode_value
 from ropewalk.errors import Damaged, Rejected, sentence
 from ropewalk.runtime.service.system_tables import SystemSnapshot, SystemTable, SystemTables
-from ropewalk.storage.backup_format import Head, SnapshotsRequest, positions_of
-from ropewalk.storage.files import FolderInUse
-from ropewalk.storage.identity import DataIdentity
+from ropewalk.storage.local.files import FolderInUse
+from ropewalk.storage.local.identity import DataIdentity
+from ropewalk.storage.transfer.backup_format import Head, SnapshotsRequest, positions_of
 
 _FORMAT: Final = 1
 

@@ -22,13 +22,13 @@ from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import Damaged
 from ropewalk.runtime.partition.recovery import catch_up, open_own_stores, shape_of
 from ropewalk.runtime.service.system_tables import SystemSnapshot, SystemTables
-from ropewalk.storage import event_history
-from ropewalk.storage.backup_format import Content, End, Frame, Head, Part, PartitionAt, Piece, Records
-from ropewalk.storage.files import FileSegmentStore, FolderLock
-from ropewalk.storage.memory import MemorySnapshots
-from ropewalk.storage.segment_store import SegmentStore
-from ropewalk.storage.snapshots import blobs_of, read_snapshot
-from ropewalk.storage.sqlite import SqliteLog
+from ropewalk.storage.indexes import event_history
+from ropewalk.storage.local.files import FileSegmentStore, FolderLock
+from ropewalk.storage.local.memory import MemorySnapshots
+from ropewalk.storage.local.sqlite import SqliteLog
+from ropewalk.storage.ports.segment_store import SegmentStore
+from ropewalk.storage.ports.snapshots import blobs_of, read_snapshot
+from ropewalk.storage.transfer.backup_format import Content, End, Frame, Head, Part, PartitionAt, Piece, Records
 
 F = TypeVar("F", bound=Frame)
 

@@ -24,7 +24,7 @@ from ropewalk.core.machine import NO_ID, Request
 from ropewalk.runtime.calls.placed_partition import replica_of
 from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.service.handles import PartitionHandle
-from ropewalk.storage.read_levels import STRONG, AtLeast
+from ropewalk.storage.ports.read_levels import STRONG, AtLeast
 
 _DEADLINE_S: Final = 30.0
 

@@ -38,7 +38,7 @@ from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.service.handles import PartitionHandle
 from ropewalk.runtime.service.scatter_gather import ask_each
-from ropewalk.storage.read_levels import STRONG
+from ropewalk.storage.ports.read_levels import STRONG
 
 DELETED: Final = "-deleted"
 """The name of an index that lists the deleted rows of a table with history, each as it was last."""

@@ -19,7 +19,7 @@ from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.replicas.partition_count import is_app
 from ropewalk.runtime.service.handles import PartitionHandle, ServiceHandle
 from ropewalk.runtime.service.scatter_gather import ask_each
-from ropewalk.storage.read_levels import STRONG
+from ropewalk.storage.ports.read_levels import STRONG
 
 _PAUSES_S: Final = (0.002, 0.01, 0.05, 0.2)
 

@@ -51,7 +51,7 @@ from ropewalk.net.resilience.deadlines import Deadline
 from ropewalk.net.resilience.outcomes import ForeignAnswer
 from ropewalk.net.resilience.retries import Failure, Idempotency, persistent_pause_s
 from ropewalk.runtime.service.operations import PRIORITY, STAMP
-from ropewalk.storage.read_levels import Strong
+from ropewalk.storage.ports.read_levels import Strong
 
 _IN_FLIGHT: Final = 2
 """Requests of one lane at a time: the server works on one while the client works on the other."""

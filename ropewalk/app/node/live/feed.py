@@ -37,7 +37,7 @@ from ropewalk.runtime.calls.placed_partition import replica_of
 from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.service.handles import PartitionHandle
-from ropewalk.storage.read_levels import STRONG, AtLeast, Stale
+from ropewalk.storage.ports.read_levels import STRONG, AtLeast, Stale
 
 _POLL_S: Final = 0.25
 """How long a replica waits for a record. It is well below the time after which an RPC is sent again."""

@@ -24,7 +24,7 @@ from ropewalk.net.rpc import RpcTransport
 from ropewalk.runtime.calls import leader_protocol as wire
 from ropewalk.runtime.calls.remote_partition import PLAIN_CODEC, BatchCodec, OnOutcomes, RemotePartition, StartTask
 from ropewalk.runtime.service.handles import Answers
-from ropewalk.storage.descriptors import DESCRIPTORS
+from ropewalk.storage.local.descriptors import DESCRIPTORS
 
 _COPY_AGAIN_S: Final = 1.0
 """The least time between the starts of two copies."""

@@ -17,9 +17,9 @@ from ropewalk.host.system import now_ns
 from ropewalk.observability.metrics import APP_ATTEMPTS
 from ropewalk.runtime.service.extensions import CALLED_WORKERS, REMOTE_PARTITION, RPC_SERVER, extend
 from ropewalk.runtime.service.service import Service
-from ropewalk.storage.files import FileSegmentStore, ForeignFiles
-from ropewalk.storage.memory import MemorySegmentStore
-from ropewalk.storage.segment_store import SegmentStore
+from ropewalk.storage.local.files import FileSegmentStore, ForeignFiles
+from ropewalk.storage.local.memory import MemorySegmentStore
+from ropewalk.storage.ports.segment_store import SegmentStore
 
 _DEDICATED_LEADER_WORKERS: Final = 4
 """From this many workers on, the leading one takes no connections. HTTP would cost it more than its commits do."""

@@ -69,8 +69,8 @@ from ropewalk.core.partition import Partition
 from ropewalk.core.partitioning import PartitionId, log_name
 from ropewalk.errors import RopewalkError
 from ropewalk.runtime.partition.recovery import recover
-from ropewalk.storage.engine import Engine
-from ropewalk.storage.segment_store import open_store
+from ropewalk.storage.ports.engine import Engine
+from ropewalk.storage.ports.segment_store import open_store
 
 LOG = logging.getLogger("ropewalk")
 

@@ -18,8 +18,8 @@ from ropewalk.errors import RopewalkError
 from ropewalk.runtime.partition.recovery import recover
 from ropewalk.runtime.replicas.partition_count import has_records
 from ropewalk.runtime.service.service import Service
-from ropewalk.storage.engine import Engine
-from ropewalk.storage.roster import PlacingEngine
+from ropewalk.storage.local.roster import PlacingEngine
+from ropewalk.storage.ports.engine import Engine
 
 LOG = logging.getLogger("ropewalk")
 

@@ -73,7 +73,7 @@ from ropewalk.runtime.service.operations import (
     WRITE_PARAMETERS,
     Parameter,
 )
-from ropewalk.storage.read_levels import STRONG
+from ropewalk.storage.ports.read_levels import STRONG
 
 _STAMP: Final = STAMP.lower().encode()
 _NO_STORE: Final = b"cache-control", b"no-store"

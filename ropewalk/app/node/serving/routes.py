@@ -58,7 +58,7 @@ from ropewalk.runtime.service.operations import (
     Operation,
     Parameter,
 )
-from ropewalk.storage.read_levels import STRONG, ReadLevel
+from ropewalk.storage.ports.read_levels import STRONG, ReadLevel
 
 _TOKEN: Final = TOKEN.lower().encode()
 _LEVEL_NAMES: Final = frozenset(each.name for each in LEVEL_PARAMETERS if each.place == "query")

@@ -24,7 +24,7 @@ from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.partition.purge import POLL_S
 from ropewalk.runtime.service.retained_data import RetainedData
-from ropewalk.storage.read_levels import STRONG
+from ropewalk.storage.ports.read_levels import STRONG
 
 _ROWS_A_TURN: Final = 500
 

@@ -66,7 +66,7 @@ from ropewalk.runtime.calls.inspections import Inspection
 from ropewalk.runtime.calls.placed_partition import level_at, replica_of
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.service.handles import PartitionHandle, ReadAnswer, UnfinishedRead
-from ropewalk.storage.read_levels import ANY_STALENESS, STRONG, ReadLevel
+from ropewalk.storage.ports.read_levels import ANY_STALENESS, STRONG, ReadLevel
 
 T = TypeVar("T")
 

@@ -26,7 +26,7 @@ from ropewalk.core.lsm.memtable import ROW_OVERHEAD_BYTES
 from ropewalk.errors import NotAccepted
 from ropewalk.runtime.calls.inspections import Inspection
 from ropewalk.runtime.partition.local import LocalPartition
-from ropewalk.storage.read_levels import STRONG
+from ropewalk.storage.ports.read_levels import STRONG
 
 T = TypeVar("T")
 

@@ -14,7 +14,7 @@ from ropewalk.core.partitioning import PartitionMap, partition_of
 from ropewalk.runtime.calls.inspections import Inspection
 from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.local import LocalPartition
-from ropewalk.storage.read_levels import STRONG
+from ropewalk.storage.ports.read_levels import STRONG
 
 _DEADLINE_S: Final = 10.0
 

@@ -33,7 +33,7 @@ from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.node.split_preflight import check_headroom
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.service.online_split import SplitPlan, SplitRequest, SplitStatus
-from ropewalk.storage.read_levels import STRONG
+from ropewalk.storage.ports.read_levels import STRONG
 
 _ANSWER_S: Final = 3.0
 """How long a partition may take to report before it counts as down."""

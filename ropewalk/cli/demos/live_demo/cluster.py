@@ -19,7 +19,7 @@ from ropewalk.console.demo_charts import Meter
 from ropewalk.console.demo_diagram import Arrow, Tier
 from ropewalk.core.placement import REPLICAS
 from ropewalk.host.ports import claim_ports
-from ropewalk.storage.cache_budget import resolve_cache_mb
+from ropewalk.storage.ports.cache_budget import resolve_cache_mb
 
 _POLL_S: Final = 0.5
 

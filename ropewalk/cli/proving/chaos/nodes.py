@@ -33,8 +33,8 @@ from ropewalk.cli.proving.chaos.systems import ChaosTarget
 from ropewalk.cli_toolkit.terminal import error_console
 from ropewalk.core.placement import REPLICAS
 from ropewalk.errors import NotAccepted, Rejected
+from ropewalk.storage.local.run_folders import run_folder
 from ropewalk.storage.nats.engine import NatsEngine
-from ropewalk.storage.run_folders import run_folder
 from ropewalk.testing.cluster.clients import Callers
 from ropewalk.testing.cluster.fault_run import FaultListener, Progress, Ran, run_on_nodes
 from ropewalk.testing.cluster.hosts import Hosts

@@ -80,7 +80,7 @@ def _search(piece: Entries, lows: Words, highs: Words, values: Words) -> None:
             low += 1
 
 
-# The ledger's indexes: sorted runs (`ropewalk.storage.sorted_runs`) whose keys are sorted by compiled code.
+# The ledger's indexes: sorted runs (`ropewalk.storage.indexes.sorted_runs`) whose keys are sorted by compiled code.
 
 _DIGIT: Final = np.uint64(2**11 - 1)
 

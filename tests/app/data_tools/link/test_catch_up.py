@@ -21,7 +21,7 @@ from ropewalk.app.node.background import event_delivery, link_progress
 from ropewalk.app.node.spanning_queries import queries
 from ropewalk.errors import Bug, NotAccepted, RopewalkError
 from ropewalk.runtime.service.online_split import SPLITTER, SplitRequest
-from ropewalk.storage.memory import MemoryEngine, MemoryLog
+from ropewalk.storage.local.memory import MemoryEngine, MemoryLog
 from tests.app.data_tools.link.rentals import Customer
 from tests.app.test_export import run
 from tests.waiting import until

@@ -13,7 +13,7 @@ from ropewalk.app.node.background import link_progress
 from ropewalk.coordination.workflows.messages import Answer, GetRun, ReportOvertaken, View
 from ropewalk.http.builtin_routes.dead_letter_routes import RetryAside, retry_aside
 from ropewalk.http.companions import ask_as
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from tests.waiting import until
 
 app = App("checkouts")

@@ -16,7 +16,7 @@ from ropewalk.app.data_tools.sql.changes import ChangeReader
 from ropewalk.app.data_tools.sql.layout import ColumnType, SqlLayout
 from ropewalk.app.data_tools.sql.mirror import SqlMirror
 from ropewalk.runtime.backups.backup import open_step_or_backup
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from tests.app.data_tools.sql.conftest import Target
 from tests.storage.postgresql.conftest import running_server
 

@@ -19,8 +19,8 @@ from ropewalk.host.ports import claim_ports
 from ropewalk.http.application import Edge
 from ropewalk.http.builtin_routes.health import health_of
 from ropewalk.http.server import serving_application
-from ropewalk.storage.memory import MemoryEngine
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.runtime.partition.test_leader import seconds_pass
 from tests.waiting import until

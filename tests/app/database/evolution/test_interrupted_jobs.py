@@ -22,7 +22,7 @@ from ropewalk.core.callers import Caller
 from ropewalk.errors import NotAccepted
 from ropewalk.http.application import Edge
 from ropewalk.http.server import serving_application
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests import patient_httpx as httpx
 from tests.app.database.evolution.test_matrix import data

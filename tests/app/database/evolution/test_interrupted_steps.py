@@ -24,7 +24,7 @@ from ropewalk.coordination.jobs.messages import Declined
 from ropewalk.coordination.workflows import client
 from ropewalk.coordination.workflows.flow import STEP, Step
 from ropewalk.errors import Failed
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.app.database.evolution.test_callers import connected
 from tests.app.database.evolution.test_matrix import data

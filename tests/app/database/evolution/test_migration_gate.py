@@ -9,7 +9,7 @@ import pytest
 from ropewalk import App, Flow
 from ropewalk.app import Migration
 from ropewalk.http.builtin_routes.health import health_of
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.app.database.evolution.test_matrix import data
 from tests.runtime.partition.test_leader import seconds_pass

@@ -15,7 +15,7 @@ from ropewalk.coordination.jobs.worker import running_jobs
 from ropewalk.coordination.workflows.flow import STEP, Step
 from ropewalk.coordination.workflows.limits import ACTIVATION_TRIES
 from ropewalk.errors import NotAccepted
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.app.database.evolution.test_matrix import CENTS, STATE, IntEnum, data, model, release
 from tests.runtime.partition.test_leader import seconds_pass

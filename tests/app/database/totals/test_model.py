@@ -26,7 +26,7 @@ from ropewalk.runtime.backups.backup import open_backup
 from ropewalk.runtime.backups.restore import restore
 from ropewalk.runtime.replicas import repartition
 from ropewalk.runtime.service.online_split import SplitRequest
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, seeded, virtual_loop
 from tests.app.database.totals.sales import CUSTOMERS, DAYS, STATES, Order, sales, summed
 from tests.app.state_machine.repairs.store import administer

@@ -6,7 +6,7 @@ from ropewalk.coordination.workflows import machine
 from ropewalk.coordination.workflows.messages import DiscardIncidents, GetRun, Operate
 from ropewalk.core.codec import encode_message
 from ropewalk.errors import Failed
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import virtual_loop
 
 

@@ -20,7 +20,7 @@ from ropewalk.coordination.workflows.messages import GetRun
 from ropewalk.coordination.workflows.state import State, What
 from ropewalk.errors import Failed, Rejected
 from ropewalk.http.problems import bad_request
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
 from tests.app.node.effects.journals import operate, state_of, view, virtual_node
 from tests.effects.machines import pause

@@ -11,7 +11,7 @@ from ropewalk.app import Migration
 from ropewalk.coordination.workflows import client
 from ropewalk.coordination.workflows.state import State, What
 from ropewalk.errors import Rejected
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
 from tests.app.node.effects.journals import operate, settle, view, virtual_node
 from tests.waiting import until

@@ -22,7 +22,7 @@ from ropewalk.core.pagination import Paged
 from ropewalk.errors import Failed, Rejected
 from ropewalk.http import serving
 from ropewalk.http.clients.client import connect
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.app.node.effects.journals import operate, settle, state_of, view, virtual_node
 from tests.effects.machines import pause

@@ -9,7 +9,7 @@ from ropewalk.app import Migration
 from ropewalk.coordination.jobs.messages import Stamped
 from ropewalk.coordination.workflows.state import What
 from ropewalk.core.codec import encode_value
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
 from tests.app.node.effects.journals import operate, state_of, view, virtual_node
 from tests.effects.machines import pause

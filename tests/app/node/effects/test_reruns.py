@@ -14,7 +14,7 @@ from ropewalk.coordination.workflows.messages import Rerun
 from ropewalk.coordination.workflows.state import State, What
 from ropewalk.errors import Failed, NotAccepted
 from ropewalk.http.endpoints import CallOptions
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
 from tests.app.node.effects.journals import operate, settle, view, virtual_node
 from tests.app.test_streams import items_of

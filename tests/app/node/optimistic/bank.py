@@ -11,7 +11,7 @@ from ropewalk import App, Refuse
 from ropewalk.app import Migration
 from ropewalk.app.state_machine.machine import AppMachine
 from ropewalk.core.lsm.ordered_store import StoreSizes
-from ropewalk.storage.segment_store import open_store
+from ropewalk.storage.ports.segment_store import open_store
 
 IS_MIGRATED = os.environ.get("BANK_RELEASE") == "2"
 SHIPPED: list[int] = []

@@ -20,7 +20,7 @@ from ropewalk.core.machine import Request
 from ropewalk.observability.metrics import APP_ATTEMPTS
 from ropewalk.runtime.node.node import open_nodes
 from ropewalk.runtime.replicas.worker import Worker
-from ropewalk.storage.shared_memory import MemoryRpcTransport
+from ropewalk.storage.local.shared_memory import MemoryRpcTransport
 from ropewalk.storage.urls import open_engine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.app.node.optimistic.simulation import SentCall, submit

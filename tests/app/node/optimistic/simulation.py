@@ -26,7 +26,7 @@ from ropewalk.observability.metrics import APP_ATTEMPTS
 from ropewalk.runtime.calls.dispatch import Dispatch
 from ropewalk.runtime.node.node import open_nodes
 from ropewalk.runtime.replicas.worker import Worker
-from ropewalk.storage.shared_memory import MemoryRpcTransport
+from ropewalk.storage.local.shared_memory import MemoryRpcTransport
 from ropewalk.storage.urls import open_engine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.app.node.optimistic.bank import SHIPPED, app

@@ -7,8 +7,8 @@ import pytest
 from ropewalk.app.node.optimistic.shared_memory import ChangeRing, ChangesLost
 from ropewalk.app.node.optimistic.store_copy import PublishingStore, StoreCopy
 from ropewalk.core.lsm.ordered_store import StoreSizes
-from ropewalk.storage.files import FileSegmentStore, ForeignFiles
-from ropewalk.storage.segment_store import open_store
+from ropewalk.storage.local.files import FileSegmentStore, ForeignFiles
+from ropewalk.storage.ports.segment_store import open_store
 
 SIZES = StoreSizes(
     memtable_bytes=6_000, inline_bytes=500, file_bytes=1_500, step_bytes=300, runs_merged=3, caches_rows=True

@@ -22,7 +22,7 @@ from ropewalk.core.machine import NO_ID, Request
 from ropewalk.errors import NotAccepted
 from ropewalk.http.builtin_routes.dead_letter_routes import RetryAside, retry_aside
 from ropewalk.runtime.service.online_split import SPLITTER, SplitRequest
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from tests.app.state_machine.followed_tables.ledger import ledger
 from tests.app.state_machine.followed_tables.rentals import call, linked, put, raw, rentals
 from tests.waiting import until

@@ -10,7 +10,7 @@ import pytest
 from ropewalk import App, Refuse
 from ropewalk.app.callables.calls import dispatcher
 from ropewalk.app.state_machine.machine import AppMachine
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from tests.console.consoles import consoled
 
 

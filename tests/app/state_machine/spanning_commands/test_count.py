@@ -7,7 +7,7 @@ import pytest
 
 from ropewalk import App, open_node
 from ropewalk.errors import Rejected
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.shared_memory import SharedMemory
 
 
 @dataclass

@@ -27,7 +27,7 @@ from ropewalk.core.codec import Kind
 from ropewalk.core.machine import KERNEL_RULES, NO_ID, Request
 from ropewalk.core.mailbox import Delivery, Opening, Receipt
 from ropewalk.errors import NotAccepted, Rejected
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
 
 NOW = datetime(2027, 1, 1, tzinfo=UTC)

@@ -10,7 +10,7 @@ from ropewalk.app.database.store.schema import RERUNS
 from ropewalk.app.state_machine.execution.timer_reruns import TimerReruns
 from ropewalk.app.state_machine.machine import AppMachine
 from ropewalk.errors import Bug
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.runtime.partition.test_leader import seconds_pass
 

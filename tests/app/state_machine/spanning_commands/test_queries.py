@@ -28,9 +28,9 @@ from ropewalk.runtime.cluster import Placement
 from ropewalk.runtime.node.node import open_nodes
 from ropewalk.runtime.replicas.replica_set import ReplicaSet
 from ropewalk.runtime.replicas.worker import Worker
-from ropewalk.storage.memory import MemoryEngine, MemoryLog
-from ropewalk.storage.read_levels import ANY_STALENESS, STRONG, AtLeast
-from ropewalk.storage.shared_memory import MemoryRpcTransport, SharedMemory
+from ropewalk.storage.local.memory import MemoryEngine, MemoryLog
+from ropewalk.storage.local.shared_memory import MemoryRpcTransport, SharedMemory
+from ropewalk.storage.ports.read_levels import ANY_STALENESS, STRONG, AtLeast
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.runtime.test_replicas import passed
 from tests.waiting import until

@@ -29,8 +29,8 @@ from ropewalk.runtime.cluster import Placement
 from ropewalk.runtime.node.node import Node, open_node
 from ropewalk.runtime.replicas.replica_set import ReplicaSet
 from ropewalk.runtime.replicas.topology import TopologyView
-from ropewalk.storage.memory import MemoryEngine, MemoryLog
-from ropewalk.storage.shared_memory import MemoryRpcTransport, SharedMemory
+from ropewalk.storage.local.memory import MemoryEngine, MemoryLog
+from ropewalk.storage.local.shared_memory import MemoryRpcTransport, SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests import patient_httpx as httpx
 from tests.http.test_direct_commands import Counted

@@ -8,7 +8,7 @@ from ropewalk import App, open_engine
 from ropewalk.app.data_tools.exports.copies import open_copy
 from ropewalk.runtime.backups.backup import open_backup
 from ropewalk.runtime.replicas.repartition import split
-from ropewalk.storage.backup_format import read_frames
+from ropewalk.storage.transfer.backup_format import read_frames
 from tests.app.state_machine.spanning_commands import club
 from tests.app.state_machine.spanning_commands.club import NAMES, TOTAL
 from tests.app.test_export import run

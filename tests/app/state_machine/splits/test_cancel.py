@@ -11,7 +11,7 @@ from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.runtime.backups.backup import open_backup
 from ropewalk.runtime.backups.restore import restore
 from ropewalk.runtime.service.online_split import SplitRequest, SplitStatus
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from tests.app.state_machine.spanning_commands import club
 from tests.app.state_machine.spanning_commands.club import NAMES
 from tests.app.state_machine.spanning_commands.test_copies import advance

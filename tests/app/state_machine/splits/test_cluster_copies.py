@@ -10,8 +10,8 @@ from ropewalk.runtime.backups.backup import open_backup, open_step
 from ropewalk.runtime.backups.restore import restore
 from ropewalk.runtime.partition.calls import Bounds
 from ropewalk.runtime.service.event_feeds import read_feeds
-from ropewalk.storage.backup_format import positions_of
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.transfer.backup_format import positions_of
 from ropewalk.testing.virtual_time import run_virtual
 from tests.app.state_machine.spanning_commands.test_count import app
 from tests.runtime.archive.test_archive import Bucket, audited, restored

@@ -26,8 +26,8 @@ from ropewalk.runtime.archive.store import ArchiveStore
 from ropewalk.runtime.backups.backup import Backup, open_backup, open_step
 from ropewalk.runtime.backups.restore import restore
 from ropewalk.runtime.cluster.backup_sources import StoredPart
-from ropewalk.storage.buckets import FolderBucket
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.storage.transfer.buckets import FolderBucket
 from tests.app.state_machine.spanning_commands import club
 from tests.app.state_machine.spanning_commands.club import NAMES, TOTAL
 from tests.app.state_machine.spanning_commands.test_copies import advance

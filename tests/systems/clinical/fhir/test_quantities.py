@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from ropewalk.storage.sqlite import SqliteEngine
+from ropewalk.storage.local.sqlite import SqliteEngine
 from ropewalk.systems.clinical import search_index
 from ropewalk.systems.clinical.fhir import index_entries
 from ropewalk.systems.clinical.fhir.codec import read, read_roughly

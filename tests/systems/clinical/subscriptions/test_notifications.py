@@ -9,7 +9,7 @@ from fhirclient.models.subscription import Subscription
 
 from ropewalk import open_node
 from ropewalk.core import decode_value
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.storage.urls import open_engine
 from ropewalk.systems.clinical.fhir.validation import check
 from ropewalk.systems.clinical.limits import REJECTED_MAX

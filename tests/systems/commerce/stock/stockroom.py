@@ -9,7 +9,7 @@ from ropewalk.core.codec import encode_value
 from ropewalk.core.keyed import KeyedMachine
 from ropewalk.core.machine import NO_ID, Batch, Request
 from ropewalk.core.partitioning import PartitionId
-from ropewalk.storage.memory import MemorySegmentStore
+from ropewalk.storage.local.memory import MemorySegmentStore
 from ropewalk.systems.commerce.stock.messages import RULES, Answer, Query
 from ropewalk.systems.commerce.stock.service import stock_of
 

@@ -14,7 +14,7 @@ from ropewalk.core.partitioning import PartitionId
 from ropewalk.core.refusals import Refused
 from ropewalk.http.companions import with_companions
 from ropewalk.runtime.node.node import Node
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.systems.commerce.service import commerce_with
 from ropewalk.systems.commerce.stock import machine as stock_machine
 from ropewalk.systems.commerce.stock.limits import ENDED_KEPT_S

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from ropewalk.core import PartitionId, decode_value, encode_value
-from ropewalk.storage.memory import MemorySegmentStore
+from ropewalk.storage.local.memory import MemorySegmentStore
 from ropewalk.systems.commerce.stock.messages import Claim, GetReservation, Line, Reserve, Supply
 from ropewalk.systems.commerce.stock.service import stock_of
 from ropewalk.systems.commerce.stock.state import Item, OwedNote, Value

@@ -10,7 +10,7 @@ from click.testing import CliRunner
 
 from ropewalk.cli.data.restore import restore
 from ropewalk.errors import Rejected
-from ropewalk.storage.identity import FolderRegister, resume_all
+from ropewalk.storage.local.identity import FolderRegister, resume_all
 from ropewalk.systems.logistics.service import logistics, logistics_with
 from tests import patient_httpx as httpx
 from tests.events.webhooks.receiver import receiving

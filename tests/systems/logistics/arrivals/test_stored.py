@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from ropewalk.core import Machine, PartitionId, decode_value, encode_value
-from ropewalk.storage.memory import MemorySegmentStore
+from ropewalk.storage.local.memory import MemorySegmentStore
 from ropewalk.systems.logistics.arrivals import fleet
 from ropewalk.systems.logistics.arrivals.machine import answer
 from ropewalk.systems.logistics.arrivals.messages import Arrival, GetArrival

@@ -11,7 +11,7 @@ from ropewalk.core.keyed import Entry
 from ropewalk.core.machine import NO_ID, Received, Request
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.events.messages import ReceivedEvent
-from ropewalk.storage.memory import MemorySegmentStore
+from ropewalk.storage.local.memory import MemorySegmentStore
 from ropewalk.systems.logistics.places import shapes
 from ropewalk.systems.logistics.places.machine import ListVisits, PutGeofence, Value, answer, apply
 from ropewalk.systems.logistics.places.service import places_with

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from ropewalk.core import PartitionId, decode_value, encode_value
-from ropewalk.storage.memory import MemorySegmentStore
+from ropewalk.storage.local.memory import MemorySegmentStore
 from ropewalk.systems.logistics.places.expiry import ExpireVisits
 from ropewalk.systems.logistics.places.machine import Fences, ForgetVisits, Message, Settings, Value
 from ropewalk.systems.logistics.places.service import places_with

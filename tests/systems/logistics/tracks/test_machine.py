@@ -12,7 +12,7 @@ from ropewalk.core.codec import decode_value, encode_message
 from ropewalk.core.limits import COMMAND_BYTES_MAX
 from ropewalk.core.machine import NO_ID, Batch, Outcome, Request
 from ropewalk.errors import Rejected
-from ropewalk.storage.memory import MemorySegmentStore
+from ropewalk.storage.local.memory import MemorySegmentStore
 from ropewalk.systems.logistics.tracks import device_table
 from ropewalk.systems.logistics.tracks.ingest import commands_of
 from ropewalk.systems.logistics.tracks.machine import TracksMachine

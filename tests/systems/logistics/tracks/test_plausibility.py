@@ -7,7 +7,7 @@ import pytest
 from ropewalk.core.chain import Position
 from ropewalk.core.codec import decode_value, encode_message
 from ropewalk.core.machine import NO_ID, Batch, Outcome, Request
-from ropewalk.storage.memory import MemorySegmentStore
+from ropewalk.storage.local.memory import MemorySegmentStore
 from ropewalk.systems.logistics.tracks import messages
 from ropewalk.systems.logistics.tracks.machine import TracksMachine
 from ropewalk.systems.logistics.tracks.messages import Added, Fix, fixes_in

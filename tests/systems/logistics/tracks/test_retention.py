@@ -14,7 +14,7 @@ from ropewalk import open_engine, open_node
 from ropewalk.core import NO_ID, Batch, Position, Request, encode_message
 from ropewalk.errors import NotAccepted
 from ropewalk.http.server import serving
-from ropewalk.storage.memory import MemorySegmentStore
+from ropewalk.storage.local.memory import MemorySegmentStore
 from ropewalk.systems.logistics.service import logistics_with
 from ropewalk.systems.logistics.tracks.ingest import add_fixes
 from ropewalk.systems.logistics.tracks.limits import FIXES_IN_MEMORY

@@ -4,7 +4,7 @@ import random
 
 import numpy as np
 
-from ropewalk.storage.memory import MemorySegmentStore
+from ropewalk.storage.local.memory import MemorySegmentStore
 from ropewalk.systems.logistics.tracks.store import FIRST_MS, WORDS, Store, key_of
 
 

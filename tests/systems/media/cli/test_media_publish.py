@@ -11,7 +11,7 @@ from click.testing import CliRunner
 
 from ropewalk.cli.main import main
 from ropewalk.cli_toolkit.client import CommandClient, NoService
-from ropewalk.storage.files import FolderLock
+from ropewalk.storage.local.files import FolderLock
 from ropewalk.systems.media.limits import PART_BYTES
 from tests import patient_httpx as httpx
 from tests.cli.running import Running, asked, ropewalk, running

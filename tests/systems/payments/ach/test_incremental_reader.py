@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from ropewalk.storage.memory import MemorySegmentStore
+from ropewalk.storage.local.memory import MemorySegmentStore
 from ropewalk.systems.payments.ach import samples
 from ropewalk.systems.payments.ach.builder import returned
 from ropewalk.systems.payments.ach.incremental_reader import IncrementalReader

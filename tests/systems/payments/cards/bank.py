@@ -7,7 +7,7 @@ import numpy as np
 from ropewalk.core.chain import Position
 from ropewalk.core.machine import NO_ID, Batch, Message, Received, Request
 from ropewalk.core.partitioning import PartitionId
-from ropewalk.storage.memory import MemorySegmentStore
+from ropewalk.storage.local.memory import MemorySegmentStore
 from ropewalk.systems.payments.banks.accounts import USD, Holder, account_id
 from ropewalk.systems.payments.banks.messages import NewAccount, OpenAccounts, OpenInstitution, RestrictAccount
 from ropewalk.systems.payments.cards.commands import (

@@ -13,7 +13,7 @@ from ropewalk.core.machine import NO_ID, Received, Request
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import Rejected
 from ropewalk.runtime.node.node import open_node
-from ropewalk.storage.memory import MemoryEngine, MemorySegmentStore
+from ropewalk.storage.local.memory import MemoryEngine, MemorySegmentStore
 from ropewalk.systems.payments.banks.accounts import Holder, account_id
 from ropewalk.systems.payments.chains.chains import Chains
 from ropewalk.systems.payments.chains.messages import CHAINS, Release, encode

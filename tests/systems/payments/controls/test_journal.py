@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ropewalk.storage.memory import MemorySegmentStore
+from ropewalk.storage.local.memory import MemorySegmentStore
 from ropewalk.systems.payments.controls import journal as kept
 from ropewalk.systems.payments.controls.journal import Journal
 from ropewalk.systems.payments.controls.messages import ControlView

@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from ropewalk.storage.memory import MemorySegmentStore
+from ropewalk.storage.local.memory import MemorySegmentStore
 from ropewalk.systems.payments.instant import archive as archives
 from ropewalk.systems.payments.instant.archive import Archive
 from ropewalk.systems.payments.iso20022.model import Agent, CreditTransfer, Party

@@ -10,7 +10,7 @@ import pytest
 from ropewalk.core.chain import Position
 from ropewalk.core.machine import Batch, Event, Received, Request
 from ropewalk.errors import Rejected
-from ropewalk.storage.memory import MemorySegmentStore
+from ropewalk.storage.local.memory import MemorySegmentStore
 from ropewalk.systems.payments.banks.messages import NewAccount, OpenAccounts, OpenInstitution, SetDebitCap
 from ropewalk.systems.payments.instant import record
 from ropewalk.systems.payments.instant.limits import NOTES_MAX, PAYMENTS_KEPT, RETURNS_MAX, WORDS_MAX, Terms

@@ -5,7 +5,7 @@ from dataclasses import asdict
 
 import numpy as np
 
-from ropewalk.storage.memory import MemorySegmentStore
+from ropewalk.storage.local.memory import MemorySegmentStore
 from ropewalk.systems.payments.ledger.guards import Limit, Sides
 from ropewalk.systems.payments.ledger.layout import (
     ACCOUNT,

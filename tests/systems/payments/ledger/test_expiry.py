@@ -1,6 +1,6 @@
 """Pending transfers expire in the order of their time, and no call lets more expire than it was told to."""
 
-from ropewalk.storage.memory import MemorySegmentStore
+from ropewalk.storage.local.memory import MemorySegmentStore
 from ropewalk.systems.payments.ledger.layout import ACCOUNT, TRANSFER, get, ids_of, rows_of
 from ropewalk.systems.payments.ledger.ledger import Ledger
 

@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from ropewalk.errors import NotAccepted
-from ropewalk.storage.memory import MemorySegmentStore
+from ropewalk.storage.local.memory import MemorySegmentStore
 from ropewalk.systems.payments.ledger import guards
 from ropewalk.systems.payments.ledger.guards import NEITHER, NOBODY, Guards, Limit, Sides
 from ropewalk.systems.payments.ledger.layout import ACCOUNT, TRANSFER, rows_of

@@ -7,7 +7,7 @@ import pytest
 from ropewalk.core.chain import Position
 from ropewalk.core.machine import NO_ID, Batch, Request
 from ropewalk.errors import Damaged, Rejected
-from ropewalk.storage.memory import MemorySegmentStore
+from ropewalk.storage.local.memory import MemorySegmentStore
 from ropewalk.systems.payments.ledger.commands import Operation, decode_reply, encode
 from ropewalk.systems.payments.ledger.layout import (
     ACCOUNT,

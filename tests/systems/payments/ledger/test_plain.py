@@ -16,7 +16,7 @@ import pytest
 
 from ropewalk import open_engine, open_node
 from ropewalk.core.machine import NO_ID, Request
-from ropewalk.storage.memory import MemorySegmentStore
+from ropewalk.storage.local.memory import MemorySegmentStore
 from ropewalk.systems.payments.banks.index import AccountIndex, keys_of
 from ropewalk.systems.payments.jit import USES_NUMBA
 from ropewalk.systems.payments.ledger.commands import Operation, decode_reply, encode

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ropewalk.storage.memory import MemorySegmentStore
+from ropewalk.storage.local.memory import MemorySegmentStore
 from ropewalk.systems.payments.ledger.layout import (
     ACCOUNT,
     ACCOUNT_FILTER,

@@ -5,8 +5,8 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from ropewalk.storage.files import FileSegmentStore
-from ropewalk.storage.memory import MemorySegmentStore
+from ropewalk.storage.local.files import FileSegmentStore
+from ropewalk.storage.local.memory import MemorySegmentStore
 from ropewalk.systems.payments.ledger.id_index import SortedRuns
 
 

@@ -5,7 +5,7 @@ from itertools import product
 import numpy as np
 import pytest
 
-from ropewalk.storage.memory import MemorySegmentStore
+from ropewalk.storage.local.memory import MemorySegmentStore
 from ropewalk.systems.payments.ledger.layout import (
     ACCOUNT,
     ACCOUNT_FILTER,

@@ -13,8 +13,8 @@ from ropewalk.core.partition import Partition
 from ropewalk.runtime.partition.local import lead
 from ropewalk.runtime.partition.recovery import catch_up
 from ropewalk.runtime.partition.writer import Identity
-from ropewalk.storage.memory import MemorySegmentStore
-from ropewalk.storage.segment_store import SegmentStore
+from ropewalk.storage.local.memory import MemorySegmentStore
+from ropewalk.storage.ports.segment_store import SegmentStore
 from ropewalk.storage.urls import open_engine
 from ropewalk.systems.payments.ledger.commands import Operation, decode_reply, encode
 from ropewalk.systems.payments.ledger.layout import ACCOUNT, TRANSFER

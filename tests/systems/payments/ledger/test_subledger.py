@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 
 from ropewalk.errors import Rejected
-from ropewalk.storage.memory import MemorySegmentStore
+from ropewalk.storage.local.memory import MemorySegmentStore
 from ropewalk.systems.payments.ledger.guards import Limit
 from ropewalk.systems.payments.ledger.layout import (
     ACCOUNT,

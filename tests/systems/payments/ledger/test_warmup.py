@@ -7,7 +7,7 @@ PROGRAM = """
 import numpy as np
 from numba.core.dispatcher import Dispatcher
 import gc
-from ropewalk.storage.memory import MemorySegmentStore
+from ropewalk.storage.local.memory import MemorySegmentStore
 from ropewalk.systems.payments.ledger.ledger import Ledger
 from ropewalk.systems.payments.ledger.warmup import warm_up, warm_up_creating, warm_up_the_rest
 from tests.systems.payments.ledger.both import Both

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from ropewalk.core import checksum
-from ropewalk.storage.files import FileSegmentStore
+from ropewalk.storage.local.files import FileSegmentStore
 from ropewalk.systems.payments.ach import samples
 from ropewalk.systems.payments.ach.builder import returned
 from ropewalk.systems.payments.ach.reader import Validator, write

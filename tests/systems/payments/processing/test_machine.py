@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from ropewalk.errors import Rejected
-from ropewalk.storage.memory import MemorySegmentStore
+from ropewalk.storage.local.memory import MemorySegmentStore
 from ropewalk.systems.payments.ach.reader import read
 from ropewalk.systems.payments.banks.accounts import USD, Holder, account_id
 from ropewalk.systems.payments.banks.messages import (

@@ -13,7 +13,7 @@ import numpy as np
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ropewalk.storage.memory import MemorySegmentStore
+from ropewalk.storage.local.memory import MemorySegmentStore
 from ropewalk.systems.payments.ach.builder import returned
 from ropewalk.systems.payments.ach.codes import return_code_of
 from ropewalk.systems.payments.ach.reader import read

@@ -12,8 +12,8 @@ import numpy as np
 
 from ropewalk.core.chain import Position
 from ropewalk.core.machine import NO_ID, Batch, Request
-from ropewalk.storage.memory import MemorySegmentStore
-from ropewalk.storage.segment_store import SegmentStore
+from ropewalk.storage.local.memory import MemorySegmentStore
+from ropewalk.storage.ports.segment_store import SegmentStore
 from ropewalk.systems.payments.ach.builder import BatchBuilder, build, header
 from ropewalk.systems.payments.ach.columns import check_digit
 from ropewalk.systems.payments.ach.reader import write

@@ -9,7 +9,7 @@ import pytest
 from ropewalk.core.mailbox import Delivery, Envelope
 from ropewalk.errors import RopewalkError
 from ropewalk.runtime.node.node import Node
-from ropewalk.storage.read_levels import STRONG
+from ropewalk.storage.ports.read_levels import STRONG
 from ropewalk.systems.payments.ach import samples as ach
 from ropewalk.systems.payments.instant.cross_shard_messages import RecallAnswered, encode_message
 from ropewalk.systems.payments.instant.messages import GetReport, encode_query

@@ -8,9 +8,9 @@ from ropewalk import open_node
 from ropewalk.core.chain import Position
 from ropewalk.core.machine import NO_ID
 from ropewalk.runtime.service.handles import ServiceHandle
-from ropewalk.storage.engine import Storage
-from ropewalk.storage.log import LogRecord
-from ropewalk.storage.memory import MemoryEngine, MemoryLog
+from ropewalk.storage.local.memory import MemoryEngine, MemoryLog
+from ropewalk.storage.ports.engine import Storage
+from ropewalk.storage.ports.log import LogRecord
 from ropewalk.systems.payments.ledger.commands import Operation, encode
 from ropewalk.systems.payments.ledger.layout import ACCOUNT, TRANSFER, rows_of
 from ropewalk.systems.payments.ledger.statuses import TransferStatus

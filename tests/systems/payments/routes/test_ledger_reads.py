@@ -26,9 +26,9 @@ from ropewalk.runtime.partition.local import lead
 from ropewalk.runtime.partition.writer import Identity
 from ropewalk.runtime.service.handles import ReadAnswer
 from ropewalk.runtime.service.operations import DEADLINE
-from ropewalk.storage.engine import Storage
-from ropewalk.storage.memory import MemoryEngine, MemoryLog
-from ropewalk.storage.read_levels import STRONG, ReadLevel, Stale
+from ropewalk.storage.local.memory import MemoryEngine, MemoryLog
+from ropewalk.storage.ports.engine import Storage
+from ropewalk.storage.ports.read_levels import STRONG, ReadLevel, Stale
 from ropewalk.systems.payments.ach import samples as ach
 from ropewalk.systems.payments.banks.messages import GetTrialBalance
 from ropewalk.systems.payments.cards.tokens import CardKey

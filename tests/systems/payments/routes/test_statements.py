@@ -16,7 +16,7 @@ from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import NotAccepted
 from ropewalk.http import CallOptions
 from ropewalk.runtime.service.handles import ServiceHandle
-from ropewalk.storage.read_levels import STRONG
+from ropewalk.storage.ports.read_levels import STRONG
 from ropewalk.systems.payments.banks.accounts import Holder, account_id
 from ropewalk.systems.payments.banks.limits import PAGE_MAX
 from ropewalk.systems.payments.banks.views import AccountView, StatementLine, StatementView

@@ -8,8 +8,8 @@ from typing import Any
 from ropewalk.core.machine import NO_ID
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.runtime.node.node import Node
-from ropewalk.storage.memory import MemorySegmentStore
-from ropewalk.storage.read_levels import STRONG
+from ropewalk.storage.local.memory import MemorySegmentStore
+from ropewalk.storage.ports.read_levels import STRONG
 from ropewalk.systems.payments.ledger.commands import Operation, encode
 from ropewalk.systems.payments.ledger.layout import ACCOUNT, TRANSFER, get, ids_of, rows_of
 from ropewalk.systems.payments.routes.cross_shard import create, create_together, waits

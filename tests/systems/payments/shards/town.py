@@ -14,7 +14,7 @@ from ropewalk.core.chain import Position
 from ropewalk.core.machine import NO_ID, Batch, Event, Request
 from ropewalk.core.mailbox import Delivery, Envelope, Mailbox, Receipt
 from ropewalk.core.partitioning import PartitionId
-from ropewalk.storage.memory import MemorySegmentStore
+from ropewalk.storage.local.memory import MemorySegmentStore
 from ropewalk.systems.payments.banks.addresses import shard_of
 from ropewalk.systems.payments.instant.limits import USUAL_TERMS, Terms
 from ropewalk.systems.payments.ledger.commands import Operation, decode_reply, encode

@@ -22,9 +22,9 @@ from ropewalk.core.chain import Position
 from ropewalk.core.codec import checksum
 from ropewalk.errors import Damaged, NotAccepted, Rejected, RopewalkError, reason_of
 from ropewalk.host.folders import make_folder, replace_durably, sync_descriptor, sync_path
-from ropewalk.storage.checksums import sums_of
-from ropewalk.storage.descriptors import DESCRIPTORS
-from ropewalk.storage.segment_store import Blob, BlobDraft, CheckedSegmentStore, Checks, Sums
+from ropewalk.storage.local.descriptors import DESCRIPTORS
+from ropewalk.storage.ports.checksums import sums_of
+from ropewalk.storage.ports.segment_store import Blob, BlobDraft, CheckedSegmentStore, Checks, Sums
 
 _SNAPSHOT = re.compile(r"(\d{20})\.snapshot")
 _BLOB_NAME = re.compile(r"[A-Za-z0-9._-]+")

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from ropewalk.errors import NotAccepted, Rejected
-from ropewalk.storage.files import FolderLock, usable, write_durably
+from ropewalk.storage.local.files import FolderLock, usable, write_durably
 
 LOG = logging.getLogger("ropewalk")
 

@@ -8,10 +8,10 @@ from collections.abc import Sequence
 from ropewalk.core.chain import START, Position
 from ropewalk.core.codec import checksum
 from ropewalk.errors import Damaged, Rejected
-from ropewalk.storage.engine import Storage
-from ropewalk.storage.high_water_mark import Mark
-from ropewalk.storage.identity import MemoryRegister
-from ropewalk.storage.log import LogRecord, Trimmed
+from ropewalk.storage.local.identity import MemoryRegister
+from ropewalk.storage.ports.engine import Storage
+from ropewalk.storage.ports.high_water_mark import Mark
+from ropewalk.storage.ports.log import LogRecord, Trimmed
 
 
 class MemoryLog:

@@ -27,7 +27,7 @@ from ropewalk.core.chain import NO_CHECKSUM, Position
 from ropewalk.core.codec import checksum
 from ropewalk.core.consistent_cut import Reached
 from ropewalk.errors import Damaged, Rejected
-from ropewalk.storage.identity import DataIdentity
+from ropewalk.storage.local.identity import DataIdentity
 
 _COMPRESSED: Final = (b"\x1f\x8b", b"BZh", b"\xfd7zXZ\0", b"\x28\xb5\x2f\xfd", b"PK\3\4")
 """The magic numbers of gzip, bzip2, xz, Zstandard and ZIP."""

@@ -19,10 +19,10 @@ from ropewalk.core.chain import START, Position
 from ropewalk.errors import OutcomeUnknown
 from ropewalk.net.resilience.outcomes import Unreachable
 from ropewalk.net.rpc import Handler
-from ropewalk.storage.engine import Storage
-from ropewalk.storage.identity import MemoryRegister
-from ropewalk.storage.memory import MemoryLog, MemorySegmentStore, MemorySnapshots
-from ropewalk.storage.snapshots import StoredSnapshots
+from ropewalk.storage.local.identity import MemoryRegister
+from ropewalk.storage.local.memory import MemoryLog, MemorySegmentStore, MemorySnapshots
+from ropewalk.storage.ports.engine import Storage
+from ropewalk.storage.ports.snapshots import StoredSnapshots
 
 Place = tuple[str, int]
 

@@ -19,7 +19,7 @@ import msgspec
 
 from ropewalk.errors import RopewalkError
 from ropewalk.host.folders import write_private
-from ropewalk.storage.sqlite import partitions_in
+from ropewalk.storage.local.sqlite import partitions_in
 
 _TOTALS: Final = "starts.json"
 

@@ -27,7 +27,7 @@ from ropewalk.errors import Damaged, NotAccepted, OutcomeUnknown
 from ropewalk.host.file_origin import FileOrigin, origin_of
 from ropewalk.host.folders import sync_path, write_private
 from ropewalk.host.system import now_ns, random_bytes
-from ropewalk.storage.files import usable
+from ropewalk.storage.local.files import usable
 
 RECORD_FILE: Final = "identity.json"
 _ORIGIN_FILE: Final = "origin.txt"

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from ropewalk.errors import Rejected
-from ropewalk.storage.files import FolderLock
+from ropewalk.storage.local.files import FolderLock
 
 _LEFT_S: Final = 60.0
 """The minimum age at which the folder of a dead run is removed."""

@@ -7,11 +7,11 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, NamedTuple, Protocol, Self, runtime_checkable
 
-from ropewalk.storage.checkpoint_archive import CheckpointArchive
-from ropewalk.storage.high_water_mark import Marker, NoMarker
-from ropewalk.storage.log import Log
-from ropewalk.storage.segment_store import SegmentStore
-from ropewalk.storage.snapshots import Snapshots, SnapshotSource
+from ropewalk.storage.ports.checkpoint_archive import CheckpointArchive
+from ropewalk.storage.ports.high_water_mark import Marker, NoMarker
+from ropewalk.storage.ports.log import Log
+from ropewalk.storage.ports.segment_store import SegmentStore
+from ropewalk.storage.ports.snapshots import Snapshots, SnapshotSource
 
 
 class _Ports(NamedTuple):
@@ -78,7 +78,7 @@ class Engine(Protocol):
     An engine whose logs are shared between processes (`SharedLog`) also has a `switchboard`: the RPC transport with
     which they reach a partition's leader (`ropewalk.net.rpc`).
 
-    An engine stores the identity of its data in its `identity_register`: see `ropewalk.storage.identity`.
+    An engine stores the identity of its data in its `identity_register`: see `ropewalk.storage.local.identity`.
 
     An engine may have `warnings`, a sequence of texts about problems that need an operator. They are read for every
     request to `/health`: see `ropewalk.runtime.cluster.Cluster.warnings`.

@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from ropewalk.storage.segment_store import SegmentStore
+from ropewalk.storage.ports.segment_store import SegmentStore
 
 _HEAD: Final = struct.Struct("<Q")
 

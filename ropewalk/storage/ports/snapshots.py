@@ -20,7 +20,7 @@ from ropewalk.core.codec import Checksum, checksum, encode_value
 from ropewalk.core.machine import Saved
 from ropewalk.errors import Damaged
 from ropewalk.host.time_slices import paced
-from ropewalk.storage.segment_store import Blob, CheckedSegmentStore, SegmentStore, Sums, checks_of, open_blob
+from ropewalk.storage.ports.segment_store import Blob, CheckedSegmentStore, SegmentStore, Sums, checks_of, open_blob
 
 T = TypeVar("T")
 

@@ -23,7 +23,7 @@ from typing import Generic, TypeVar, cast
 import msgspec
 
 from ropewalk.core.codec import encode_value
-from ropewalk.storage.segment_store import SegmentStore
+from ropewalk.storage.ports.segment_store import SegmentStore
 
 E = TypeVar("E", bound=msgspec.Struct)
 

@@ -1,11 +1,11 @@
-"""A log built from two logs, which fails over by the rules of `ropewalk.storage.stream_failover`.
+"""A log built from two logs, which fails over by the rules of `ropewalk.storage.failover.stream_failover`.
 
     FailoverLog((log, other))        the first may have records that were written without stream failover
 
 Both logs are read from a cursor (`Course`). Some cursors are cached, so that a reader continues where its last read
 ended.
 
-Promise:    that of `ropewalk.storage.log`, if both logs keep it.
+Promise:    that of `ropewalk.storage.ports.log`, if both logs keep it.
 Checked by: tests/storage/test_failover_log.py, ropewalk.testing.conformance.ports over two logs of each engine
 """
 
@@ -21,9 +21,8 @@ from ropewalk.core.chain import START, Position
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.host.io_timeouts import IoTimeout
 from ropewalk.host.tasks import open_tasks
-from ropewalk.storage import stream_failover
-from ropewalk.storage.log import Log, LogRecord, Overtaken, ReplicatedLog, SharedLog, Trimmed
-from ropewalk.storage.stream_failover import (
+from ropewalk.storage.failover import stream_failover
+from ropewalk.storage.failover.stream_failover import (
     ID_BYTES,
     Acknowledge,
     Append,
@@ -35,6 +34,7 @@ from ropewalk.storage.stream_failover import (
     Refuse,
     Step,
 )
+from ropewalk.storage.ports.log import Log, LogRecord, Overtaken, ReplicatedLog, SharedLog, Trimmed
 
 SUSPECT_S: Final = 0.5
 """How long a segment's owner waits for a response before it also tries the other log."""
@@ -104,7 +104,7 @@ class FailoverLog:
         return stream_failover.sent_through(self._claim) == after
 
     async def append_ahead(self, payload: bytes, *, after: Position, turn: asyncio.Event) -> Position:
-        """Send a record now, and act on the response in its turn: see `ropewalk.storage.pipelining`."""
+        """Send a record now, and act on the response in its turn: see `ropewalk.storage.ports.pipelining`."""
         if not self.can_append_ahead(after):
             await turn.wait()
             return await self._append(payload)

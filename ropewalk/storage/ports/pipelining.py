@@ -1,6 +1,6 @@
 """The port of a log that takes a record before the earlier ones are acknowledged.
 
-Promise:    that of `ropewalk.storage.log`, for each record.
+Promise:    that of `ropewalk.storage.ports.log`, for each record.
 Not given:  that records keep their order, or that one is stored only if the earlier ones are: see `core.chain`.
 Checked by: tests/runtime/partition/test_pipeline.py, tests/storage/test_pipelining.py
 """

@@ -20,11 +20,11 @@ from ropewalk.core.chain import NO_CHECKSUM, START, Position
 from ropewalk.core.codec import checksum
 from ropewalk.errors import Damaged, NotAccepted, OutcomeUnknown, Rejected, RopewalkError, invariant
 from ropewalk.host.threads import WorkThread
-from ropewalk.storage.engine import Storage
-from ropewalk.storage.files import FileSegmentStore, FileSnapshots, FolderLock, usable
-from ropewalk.storage.high_water_mark import RESULTS_BYTES_MAX, Mark
-from ropewalk.storage.identity import FolderRegister
-from ropewalk.storage.log import LogRecord, Trimmed
+from ropewalk.storage.local.files import FileSegmentStore, FileSnapshots, FolderLock, usable
+from ropewalk.storage.local.identity import FolderRegister
+from ropewalk.storage.ports.engine import Storage
+from ropewalk.storage.ports.high_water_mark import RESULTS_BYTES_MAX, Mark
+from ropewalk.storage.ports.log import LogRecord, Trimmed
 
 LOG = logging.getLogger("ropewalk")
 

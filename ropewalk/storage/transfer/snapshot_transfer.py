@@ -18,7 +18,7 @@ import msgspec
 from ropewalk.core.chain import Position
 from ropewalk.errors import Damaged, NotAccepted, OutcomeUnknown, Rejected, RopewalkError
 from ropewalk.net.rpc import RpcTransport
-from ropewalk.storage.snapshots import SnapshotSource
+from ropewalk.storage.ports.snapshots import SnapshotSource
 
 _PIECE_BYTES: Final = 512 * 1_024
 """The chunk size for snapshot transfers, which is below any server's `max_payload`."""

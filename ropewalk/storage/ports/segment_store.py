@@ -23,8 +23,8 @@ from ropewalk.core.codec import Checksum
 from ropewalk.core.lsm.ordered_store import OrderedStore, StoreSizes
 from ropewalk.core.lsm.sstable import Files
 from ropewalk.errors import Damaged
-from ropewalk.storage.cache_budget import process_cache
-from ropewalk.storage.checksums import PIECE_BYTES, SUM_BYTES, sums_of
+from ropewalk.storage.ports.cache_budget import process_cache
+from ropewalk.storage.ports.checksums import PIECE_BYTES, SUM_BYTES, sums_of
 
 _PART_BYTES: Final = 1_048_576
 
@@ -57,7 +57,7 @@ class SegmentStore(Protocol):
 
 
 class Sums(msgspec.Struct, frozen=True):
-    """A blob's checksums: 16 bytes for the whole, and one per chunk (`ropewalk.storage.checksums`).
+    """A blob's checksums: 16 bytes for the whole, and one per chunk (`ropewalk.storage.ports.checksums`).
 
     `pieces` is empty if the blob's snapshot has no chunk checksums. Then only the whole blob can be verified.
     """

@@ -25,7 +25,7 @@ to the segment, and reads everything before it. The order in the other stream de
 reader may have seen any of them, so the owner's next opening carries them all.
 
 This module has the rules and no I/O: `look` reads, and the functions on a `Claim` say what to append next.
-`ropewalk.storage.failover_log` executes them.
+`ropewalk.storage.failover.failover_log` executes them.
 
 Promise:    an acknowledged record stays at its position for every reader; all readers see a prefix of one order; a
             record that was appended once has one position.

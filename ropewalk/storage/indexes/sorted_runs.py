@@ -28,7 +28,7 @@ import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
-from ropewalk.storage.segment_store import Blob, SegmentStore, open_blob
+from ropewalk.storage.ports.segment_store import Blob, SegmentStore, open_blob
 
 Entries = NDArray[np.uint64]
 """An array with one row per word and one column per entry. `entries[0]` holds the keys, ascending."""

@@ -25,7 +25,7 @@ import msgspec
 from ropewalk.errors import NotAccepted, Rejected, reason_of
 from ropewalk.host import random_bytes
 from ropewalk.host.folders import make_folder
-from ropewalk.storage.sqlite import check_version
+from ropewalk.storage.local.sqlite import check_version
 
 LOG = logging.getLogger("ropewalk")
 

@@ -33,8 +33,8 @@ from ropewalk.core.codec import Checksum, checksum
 from ropewalk.core.limits import SNAPSHOTS_KEPT
 from ropewalk.errors import Damaged, NotAccepted, OutcomeUnknown, RopewalkError
 from ropewalk.host.retry_loops import retry
-from ropewalk.storage.segment_store import Blob, SegmentStore
-from ropewalk.storage.snapshots import needed_blob
+from ropewalk.storage.ports.segment_store import Blob, SegmentStore
+from ropewalk.storage.ports.snapshots import needed_blob
 
 LOG = logging.getLogger("ropewalk")
 

@@ -25,7 +25,7 @@ import msgspec
 from ropewalk.core.event_feed import Feed, NumberedEvent
 from ropewalk.core.limits import EVENTS_BACKLOG_BYTES_MAX, EVENTS_PERIOD_S, EVENTS_READ_BYTES
 from ropewalk.errors import Rejected, invariant
-from ropewalk.storage.segment_store import SegmentStore
+from ropewalk.storage.ports.segment_store import SegmentStore
 
 PREFIX: Final = "events-"
 """The name prefix of event history blobs."""

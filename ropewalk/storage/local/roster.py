@@ -11,8 +11,8 @@ from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 from typing import Final, Protocol, runtime_checkable
 
-from ropewalk.storage.descriptors import DESCRIPTORS
-from ropewalk.storage.files import usable
+from ropewalk.storage.local.descriptors import DESCRIPTORS
+from ropewalk.storage.local.files import usable
 
 _DROPPED: Final = ".dropped"
 

@@ -1,0 +1,1 @@
+"""Structures for state that outgrows memory: sorted runs, journals, histories and an inverted index."""

@@ -1,0 +1,1 @@
+"""The ports that every engine implements: logs, segments and snapshots."""
