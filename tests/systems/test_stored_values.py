@@ -10,8 +10,8 @@ import msgspec
 
 from ropewalk.core import OrderedStore
 from ropewalk.storage import BlobRef
-from ropewalk.systems.clinical.messages import Asked, Erase, Note
-from ropewalk.systems.clinical.origins import content_checksum, origins_of
+from ropewalk.systems.clinical.machine.messages import Asked, Erase, Note
+from ropewalk.systems.clinical.site.origins import content_checksum, origins_of
 from ropewalk.systems.commerce.catalogue.messages import SetAvailability
 from ropewalk.systems.commerce.catalogue.state import SoldOut
 from ropewalk.systems.commerce.stock.messages import Owed

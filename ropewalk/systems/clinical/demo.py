@@ -29,8 +29,8 @@ from ropewalk.cli import DemoRun, Denied, LiveDemo, open_live_demo, print_json
 from ropewalk.errors import invariant
 from ropewalk.http import async_http_client
 from ropewalk.runtime import Operation
-from ropewalk.systems.clinical.audit_trail import verified
 from ropewalk.systems.clinical.demo_sites import STYLE, DemoSites
+from ropewalk.systems.clinical.machine.audit_trail import verified
 
 _ANSWER_S: Final = 60.0
 _WATCH_S: Final = 7.0

@@ -33,31 +33,35 @@ from ropewalk.runtime import (
     extend,
 )
 from ropewalk.storage import SegmentStore
-from ropewalk.systems.clinical.audit_routes import audit_operations, note_backup, note_given
-from ropewalk.systems.clinical.bulk_routes import BulkExports
-from ropewalk.systems.clinical.changes import LOOK_UP
-from ropewalk.systems.clinical.conditional import conditional_operations, look_up_operation
-from ropewalk.systems.clinical.everything import everything_operations
-from ropewalk.systems.clinical.expunge import EXPUNGE_OPERATIONS
-from ropewalk.systems.clinical.failed_uploads import erase_daily
-from ropewalk.systems.clinical.history import HISTORY_OPERATIONS
-from ropewalk.systems.clinical.machine import VERSION, apply, machine_with
-from ropewalk.systems.clinical.messages import Answer, Command
-from ropewalk.systems.clinical.metadata import SMART_CONFIGURATION, metadata_operation
-from ropewalk.systems.clinical.panel import panel_of
-from ropewalk.systems.clinical.patient_match import match_operation
-from ropewalk.systems.clinical.requests import HOMES, OF_OPERATOR, operation
-from ropewalk.systems.clinical.routes import RESOURCE_OPERATIONS, refuse
-from ropewalk.systems.clinical.search_index import Finder
-from ropewalk.systems.clinical.search_routes import compartment_operations, conflict_operation, search_operations
-from ropewalk.systems.clinical.sources import CHECK_IMPORT
-from ropewalk.systems.clinical.strong import HomeRouter, StrongPolicy
+from ropewalk.systems.clinical.documents.unpack import unpack_operation
+from ropewalk.systems.clinical.machine.machine import VERSION, apply, machine_with
+from ropewalk.systems.clinical.machine.messages import Answer, Command
+from ropewalk.systems.clinical.machine.versions import Versions, merged
+from ropewalk.systems.clinical.routes.audit_routes import audit_operations, note_backup, note_given
+from ropewalk.systems.clinical.routes.bulk_routes import BulkExports
+from ropewalk.systems.clinical.routes.changes import LOOK_UP
+from ropewalk.systems.clinical.routes.conditional import conditional_operations, look_up_operation
+from ropewalk.systems.clinical.routes.everything import everything_operations
+from ropewalk.systems.clinical.routes.expunge import EXPUNGE_OPERATIONS
+from ropewalk.systems.clinical.routes.history import HISTORY_OPERATIONS
+from ropewalk.systems.clinical.routes.metadata import SMART_CONFIGURATION, metadata_operation
+from ropewalk.systems.clinical.routes.panel import panel_of
+from ropewalk.systems.clinical.routes.patient_match import match_operation
+from ropewalk.systems.clinical.routes.routes import RESOURCE_OPERATIONS, refuse
+from ropewalk.systems.clinical.routes.search_routes import (
+    compartment_operations,
+    conflict_operation,
+    search_operations,
+)
+from ropewalk.systems.clinical.routes.sources import CHECK_IMPORT
+from ropewalk.systems.clinical.routes.transactions import transaction_operation
+from ropewalk.systems.clinical.routes.validate import UNKNOWN_OPERATIONS, VALIDATE_OPERATIONS
+from ropewalk.systems.clinical.search.search_index import Finder
+from ropewalk.systems.clinical.site.failed_uploads import erase_daily
+from ropewalk.systems.clinical.site.requests import HOMES, OF_OPERATOR, operation
+from ropewalk.systems.clinical.site.strong import HomeRouter, StrongPolicy
 from ropewalk.systems.clinical.subscriptions.registry import registry_service
 from ropewalk.systems.clinical.subscriptions.supervisor import SubscriptionSupervisor
-from ropewalk.systems.clinical.transactions import transaction_operation
-from ropewalk.systems.clinical.unpack import unpack_operation
-from ropewalk.systems.clinical.validate import UNKNOWN_OPERATIONS, VALIDATE_OPERATIONS
-from ropewalk.systems.clinical.versions import Versions, merged
 
 NAME: Final = "clinical"
 

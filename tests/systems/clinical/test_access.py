@@ -362,7 +362,7 @@ async def test_a_bound_purpose_can_be_neither_omitted_nor_changed(tmp_path) -> N
 
 
 async def test_no_caller_takes_all_export_slots(tmp_path, monkeypatch) -> None:
-    monkeypatch.setattr("ropewalk.systems.clinical.bulk_routes.EXPORTS_KEPT_MAX", 10)
+    monkeypatch.setattr("ropewalk.systems.clinical.routes.bulk_routes.EXPORTS_KEPT_MAX", 10)
     async with open_clinic(tmp_path) as clinic:
         rosa, omar = (clinic.token("patient/*.rs", patient=each) for each in ("rosa", "omar"))
         for caller, share in ((rosa, 4), (clinic.token("system/*.rs"), 5), (clinic.clerk, 3), (omar, 4)):

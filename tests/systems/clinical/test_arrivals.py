@@ -77,7 +77,7 @@ async def test_a_single_site_polls_without_a_warning_and_refuses_an_invalid_time
 
 async def test_since_includes_what_came_with_a_whole_state(monkeypatch) -> None:
     # A whole state has no event, so the search itself must notice that the index lacks it.
-    monkeypatch.setattr("ropewalk.systems.clinical.search_index._WAIT_S", 60.0)
+    monkeypatch.setattr("ropewalk.systems.clinical.search.search_index._WAIT_S", 60.0)
     async with open_site(kept=FORGETFUL) as north, open_site("south", peers=[north.url]) as south:
         await caught_up(south)
         await switched(south, "north", is_open=False)

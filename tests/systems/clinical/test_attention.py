@@ -7,11 +7,11 @@ import pytest
 
 from ropewalk.systems.clinical.fhir.search import Search
 from ropewalk.systems.clinical.fhir.validation import check
-from ropewalk.systems.clinical.resources import change_of
-from ropewalk.systems.clinical.restricted_search import _visible
-from ropewalk.systems.clinical.search import own_entries
-from ropewalk.systems.clinical.search_index import _document
-from ropewalk.systems.clinical.versions import ResourceVersion
+from ropewalk.systems.clinical.machine.versions import ResourceVersion
+from ropewalk.systems.clinical.search.restricted_search import _visible
+from ropewalk.systems.clinical.search.search import own_entries
+from ropewalk.systems.clinical.search.search_index import _document
+from ropewalk.systems.clinical.site.resources import change_of
 from tests.attention import findings
 from tests.systems.clinical.sites import consent, observation, open_site, patient
 from tests.systems.clinical.test_matching import MARIA, matched

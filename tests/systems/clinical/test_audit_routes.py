@@ -5,7 +5,7 @@ from http import HTTPStatus
 
 import pytest
 
-from ropewalk.systems.clinical.audit_trail import verified
+from ropewalk.systems.clinical.machine.audit_trail import verified
 from tests.systems.clinical.sites import Site, consent, keys_in, observation, open_site, patient
 
 WHO = {"Ropewalk_Who": "Practitioner/17"}

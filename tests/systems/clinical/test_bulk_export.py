@@ -7,9 +7,9 @@ from http import HTTPStatus
 
 import pytest
 
-from ropewalk.systems.clinical.bulk_export import FileRanges
 from ropewalk.systems.clinical.fhir.validation import check
 from ropewalk.systems.clinical.limits import EXPORTS_KEPT_MAX
+from ropewalk.systems.clinical.routes.bulk_export import FileRanges
 from tests.systems.clinical.sites import Json, Site, consent, observation, open_site, patient
 from tests.systems.clinical.test_large_files import SCAN, upload
 

@@ -5,7 +5,7 @@ from http import HTTPStatus
 
 import pytest
 
-from ropewalk.systems.clinical import chains
+from ropewalk.systems.clinical.search import chains
 from tests.systems.clinical.sites import Json, Site, consent, keys_in, link_in, observation, open_site, patient
 
 NURSE = {"Ropewalk_Who": "Practitioner/nurse"}

@@ -9,11 +9,12 @@ import pytest
 from ropewalk import open_node
 from ropewalk.replication.sites.service import at_site
 from ropewalk.storage.local.memory import MemoryEngine, MemorySegmentStore
-from ropewalk.systems.clinical import messages, service
-from ropewalk.systems.clinical.consents import CORRECT, Access, denies, problems_of
+from ropewalk.systems.clinical import service
 from ropewalk.systems.clinical.fhir.codec import write
-from ropewalk.systems.clinical.requests import denied_keys
-from ropewalk.systems.clinical.versions import ResourceVersion
+from ropewalk.systems.clinical.machine import messages
+from ropewalk.systems.clinical.machine.consents import CORRECT, Access, denies, problems_of
+from ropewalk.systems.clinical.machine.versions import ResourceVersion
+from ropewalk.systems.clinical.site.requests import denied_keys
 from tests.stored import records_in, replay
 from tests.systems.clinical.sites import Json, consent, link_in, observation, open_site
 from tests.systems.clinical.test_machine import machine

@@ -11,11 +11,11 @@ from ropewalk.core.chain import Position
 from ropewalk.host import now_ns
 from ropewalk.replication.sites.service import at_site
 from ropewalk.storage.local.memory import MemorySegmentStore
-from ropewalk.systems.clinical import failed_uploads
-from ropewalk.systems.clinical.chunks import CHUNK_BYTES, CHUNK_KEY
-from ropewalk.systems.clinical.messages import Asked, Command, Erase, Look, Restricted, StoreChunk
+from ropewalk.systems.clinical.machine.chunks import CHUNK_BYTES, CHUNK_KEY
+from ropewalk.systems.clinical.machine.messages import Asked, Command, Erase, Look, Restricted, StoreChunk
+from ropewalk.systems.clinical.machine.versions import Versions
 from ropewalk.systems.clinical.service import clinical_with
-from ropewalk.systems.clinical.versions import Versions
+from ropewalk.systems.clinical.site import failed_uploads
 from tests.access.secured import secured
 from tests.systems.clinical.sites import Site, consent, document, observation, open_site, patient
 from tests.systems.clinical.test_machine import machine

@@ -4,7 +4,7 @@ import asyncio
 from typing import Any
 
 from ropewalk.systems.clinical.fhir.codec import read
-from ropewalk.systems.clinical.unsupported import INSTRUCTIONS
+from ropewalk.systems.clinical.site.unsupported import INSTRUCTIONS
 from tests.systems.clinical.shared import CLINICAL
 from tests.systems.clinical.sites import WAIT, open_site
 

@@ -141,7 +141,7 @@ async def test_records_of_version_4_replay_unchanged_and_are_protected_after_the
 async def test_a_large_type_keeps_its_total_if_records_name_patients_indirectly(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("ropewalk.systems.clinical.search._COUNTED_MAX", 4)
+    monkeypatch.setattr("ropewalk.systems.clinical.search.search._COUNTED_MAX", 4)
     async with open_site() as site:
         for each in (
             patient(identifier=[MRN]),

@@ -14,11 +14,11 @@ import pytest
 from ropewalk.core.codec import decode_value, encode_value
 from ropewalk.storage.local.memory import MemorySegmentStore
 from ropewalk.storage.local.sqlite import SqliteEngine
-from ropewalk.systems.clinical.binary_reader import decoded, string_start
-from ropewalk.systems.clinical.chunks import CHUNK_BYTES, CHUNK_KEY, file_in
 from ropewalk.systems.clinical.limits import BINARY_BYTES_MAX
-from ropewalk.systems.clinical.outcomes import Refused
-from ropewalk.systems.clinical.versions import Versions
+from ropewalk.systems.clinical.machine.chunks import CHUNK_BYTES, CHUNK_KEY, file_in
+from ropewalk.systems.clinical.machine.versions import Versions
+from ropewalk.systems.clinical.site.binary_reader import decoded, string_start
+from ropewalk.systems.clinical.site.outcomes import Refused
 from tests import patient_httpx as httpx
 from tests.stored import replay
 from tests.systems.clinical.sites import WAIT, Json, Site, consent, open_site, patient

@@ -6,7 +6,7 @@ from http import HTTPStatus
 
 import pytest
 
-from ropewalk.systems.clinical.links import relinked
+from ropewalk.systems.clinical.site.links import relinked
 from tests.systems.clinical.sites import Json, consent, observation, open_site, patient
 
 THERE = "https://lab.example/fhir"

@@ -13,9 +13,9 @@ from ropewalk.replication.sites.service import at_site
 from ropewalk.storage.local.files import FileSegmentStore
 from ropewalk.storage.local.memory import MemorySegmentStore
 from ropewalk.storage.ports.segment_store import SegmentStore
-from ropewalk.systems.clinical.audit_trail import Audited, Trail, asking_trail, line_of
-from ropewalk.systems.clinical.machine import ASK_HAS_CONSENTS, ASK_HOMES, VERSION
-from ropewalk.systems.clinical.messages import (
+from ropewalk.systems.clinical.machine.audit_trail import Audited, Trail, asking_trail, line_of
+from ropewalk.systems.clinical.machine.machine import ASK_HAS_CONSENTS, ASK_HOMES, VERSION
+from ropewalk.systems.clinical.machine.messages import (
     Asked,
     Command,
     Found,
@@ -27,10 +27,10 @@ from ropewalk.systems.clinical.messages import (
     Restricted,
     Write,
 )
-from ropewalk.systems.clinical.resources import change_of
-from ropewalk.systems.clinical.reviews import NEWEST, Review, asking_reviews
+from ropewalk.systems.clinical.machine.reviews import NEWEST, Review, asking_reviews
+from ropewalk.systems.clinical.machine.versions import Versions
 from ropewalk.systems.clinical.service import clinical
-from ropewalk.systems.clinical.versions import Versions
+from ropewalk.systems.clinical.site.resources import change_of
 from ropewalk.testing.conformance.ports import check_machine
 from tests.stored import replay
 from tests.systems.clinical.sites import consent, observation, patient

@@ -4,7 +4,7 @@ import pytest
 
 from ropewalk.systems.clinical.fhir.validation import check
 from ropewalk.systems.clinical.limits import MATCH_CANDIDATES_MAX
-from ropewalk.systems.clinical.match_rules import Demographics, Grade, compare
+from ropewalk.systems.clinical.search.match_rules import Demographics, Grade, compare
 from tests.systems.clinical.sites import Json, Site, consent, open_site, patient
 from tests.systems.clinical.test_access import bundle
 

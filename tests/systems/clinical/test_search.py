@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from ropewalk.storage.indexes.inverted_index import IndexDocument, IndexProgress, IndexRange, InvertedIndex
-from ropewalk.systems.clinical import search as matching
 from ropewalk.systems.clinical.fhir.index_entries import index
 from ropewalk.systems.clinical.fhir.search import parse
-from ropewalk.systems.clinical.search import matches_of
+from ropewalk.systems.clinical.search import search as matching
+from ropewalk.systems.clinical.search.search import matches_of
 
 QUERIES = [
     "patient=1",

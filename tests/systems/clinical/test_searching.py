@@ -14,9 +14,9 @@ import pytest
 from ropewalk.storage.indexes.inverted_index import IndexDocument
 from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.storage.local.sqlite import SqliteEngine
-from ropewalk.systems.clinical import search_index
-from ropewalk.systems.clinical.audit_trail import Audited, line_of
-from ropewalk.systems.clinical.messages import Asked
+from ropewalk.systems.clinical.machine.audit_trail import Audited, line_of
+from ropewalk.systems.clinical.machine.messages import Asked
+from ropewalk.systems.clinical.search import search_index
 from tests import patient_httpx as httpx
 from tests.storage.test_inverted_index import damage
 from tests.systems.clinical.sites import WAIT, Site, consent, keys_in, link_in, observation, open_site, patient
@@ -319,5 +319,5 @@ def test_a_request_is_refused_rather_than_answered_without_a_part_of_it(monkeypa
             lenient = await site.get("Patient/1/$everything?_elements=id", Prefer="handling=lenient")
             assert (lenient["total"], lenient["entry"][-1]["search"]["mode"]) == (3, "outcome")
 
-    monkeypatch.setattr("ropewalk.systems.clinical.search.INCLUDED_MAX", 1)
+    monkeypatch.setattr("ropewalk.systems.clinical.search.search.INCLUDED_MAX", 1)
     asyncio.run(main())

@@ -13,7 +13,7 @@ from ropewalk.errors import Rejected
 from ropewalk.replication.sites import at_site
 from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.systems.clinical.service import clinical_with
-from ropewalk.systems.clinical.strong import StrongPolicy
+from ropewalk.systems.clinical.site.strong import StrongPolicy
 from tests.access.secured import access_folder, secured
 from tests.systems.clinical.sites import WAIT, Json, Site, open_site, patient
 from tests.systems.clinical.test_sites import switched

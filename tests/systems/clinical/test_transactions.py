@@ -5,7 +5,7 @@ from http import HTTPStatus
 from typing import Any
 
 from ropewalk.core.limits import COMMAND_BYTES_MAX
-from ropewalk.systems.clinical.versions import key_of_version
+from ropewalk.systems.clinical.machine.versions import key_of_version
 from tests.systems.clinical.sites import Json, Site, keys_in, observation, open_site, patient
 
 

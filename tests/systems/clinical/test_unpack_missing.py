@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from ropewalk.systems.clinical import missing_records
+from ropewalk.systems.clinical.documents import missing_records
 from tests.systems.clinical.sites import Json, observation, open_site
 from tests.systems.clinical.summaries import (
     FULL,

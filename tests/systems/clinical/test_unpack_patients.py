@@ -8,7 +8,7 @@ import pytest
 from click.testing import CliRunner
 
 from ropewalk.systems.clinical.cli.suspected_merges import suspected_merges
-from ropewalk.systems.clinical.traits import Traits
+from ropewalk.systems.clinical.documents.traits import Traits
 from tests.systems.clinical.sites import Json, consent, open_site
 from tests.systems.clinical.summaries import allergy, identifiers, imported, person, summary, texts, unpack
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from ropewalk.systems.clinical import withdrawals
+from ropewalk.systems.clinical.documents import withdrawals
 from tests.systems.clinical.sites import Json, observation, open_site
 from tests.systems.clinical.summaries import FULL, allergy, clinic, drug, identifiers, person, summary, texts, unpack
 from tests.systems.clinical.test_access import open_clinic

@@ -5,8 +5,8 @@ from itertools import permutations
 import pytest
 
 from ropewalk.systems.clinical.fhir.codec import read
-from ropewalk.systems.clinical.resources import change_of, json_of, references_in, resource_in
-from ropewalk.systems.clinical.versions import Denial, ResourceVersion, merged, packed, unpacked, version_id
+from ropewalk.systems.clinical.machine.versions import Denial, ResourceVersion, merged, packed, unpacked, version_id
+from ropewalk.systems.clinical.site.resources import change_of, json_of, references_in, resource_in
 from tests.systems.clinical.sites import consent, observation, patient
 
 A = ResourceVersion(2, "aa", 1_000, b"a")

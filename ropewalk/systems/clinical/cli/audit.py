@@ -25,10 +25,10 @@ from ropewalk.cli import (
     print_rows,
     say,
 )
-from ropewalk.systems.clinical.audit_coverage import KnownTrail, lost_here
-from ropewalk.systems.clinical.audit_trail import NDJSON, verified
 from ropewalk.systems.clinical.cli.options import asked_by, bundles, patient_id, terms, text_in
 from ropewalk.systems.clinical.limits import PAGE_MAX
+from ropewalk.systems.clinical.machine.audit_trail import NDJSON, verified
+from ropewalk.systems.clinical.site.audit_coverage import KnownTrail, lost_here
 
 _EVENTS: Final = {"time": "time", "site": "site", "who": "who", "why": "why", "did": "did", "outcome": "outcome"}
 _REVIEWS: Final = {

@@ -13,9 +13,9 @@ import msgspec
 from ropewalk.cli import CommandClient, open_command_client, print_result, print_rows, say
 from ropewalk.cli import conflicts as conflicts
 from ropewalk.systems.clinical.cli.options import FHIR, Bundle, Versioned, asked_by, terms, text_in
-from ropewalk.systems.clinical.events import is_record
-from ropewalk.systems.clinical.resources import has_conflict_tag
-from ropewalk.systems.clinical.versions import is_of_several
+from ropewalk.systems.clinical.machine.versions import is_of_several
+from ropewalk.systems.clinical.site.events import is_record
+from ropewalk.systems.clinical.site.resources import has_conflict_tag
 
 _TITLES: Final = {"version": "version", "time": "changed", "resource": "content"}
 

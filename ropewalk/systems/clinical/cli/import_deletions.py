@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from ropewalk.cli import CommandClient, Denied, Refusal
 from ropewalk.systems.clinical.cli.import_remote import delete_version, local_records
 from ropewalk.systems.clinical.fhir.codec import Resource
-from ropewalk.systems.clinical.origins import Origin, has_same_content, last_imported, origins_of
+from ropewalk.systems.clinical.site.origins import Origin, has_same_content, last_imported, origins_of
 
 _TOGETHER: Final = 100
 """The most ids in one search."""

@@ -10,7 +10,7 @@ import msgspec
 
 from ropewalk.cli import UPLOAD_S, CommandClient, json_with
 from ropewalk.systems.clinical.cli.remote import printable
-from ropewalk.systems.clinical.resources import UNPACKED_FOR
+from ropewalk.systems.clinical.site.resources import UNPACKED_FOR
 
 NOT_UNPACKED: Final = "is a document. Searches won't find its contents. Import it with --unpack."
 

@@ -43,8 +43,6 @@ from ropewalk.cli import (
     spinner,
 )
 from ropewalk.console import pluralize
-from ropewalk.systems.clinical.audit_trail import TRAIL_KEY
-from ropewalk.systems.clinical.chunks import FILE_URL
 from ropewalk.systems.clinical.cli.import_deletions import Deletion, apply_deletions
 from ropewalk.systems.clinical.cli.import_documents import NOT_UNPACKED, is_packed_document, unpack_document
 from ropewalk.systems.clinical.cli.import_links import BrokenLink, Linked, LinkResolver
@@ -82,13 +80,15 @@ from ropewalk.systems.clinical.fhir.definitions import RESOURCES
 from ropewalk.systems.clinical.fhir.primitives import FORMATS
 from ropewalk.systems.clinical.fhir.validation import check as validate
 from ropewalk.systems.clinical.fhir.validation import without_resources
-from ropewalk.systems.clinical.ignored import MAY_HAVE_IGNORED, ignored_in
 from ropewalk.systems.clinical.limits import BUNDLE_BYTES_MAX, PAGE_MAX
-from ropewalk.systems.clinical.links import BundleLinks, is_conditional, relinked
-from ropewalk.systems.clinical.messages import IMPORT, NEWER, OUTDATED, REPLACE
-from ropewalk.systems.clinical.origins import Age, Origin
-from ropewalk.systems.clinical.resources import CONFLICT_SYSTEM, first_ms, has_conflict_tag
-from ropewalk.systems.clinical.versions import is_version_id
+from ropewalk.systems.clinical.machine.audit_trail import TRAIL_KEY
+from ropewalk.systems.clinical.machine.chunks import FILE_URL
+from ropewalk.systems.clinical.machine.messages import IMPORT, NEWER, OUTDATED, REPLACE
+from ropewalk.systems.clinical.machine.versions import is_version_id
+from ropewalk.systems.clinical.site.ignored import MAY_HAVE_IGNORED, ignored_in
+from ropewalk.systems.clinical.site.links import BundleLinks, is_conditional, relinked
+from ropewalk.systems.clinical.site.origins import Age, Origin
+from ropewalk.systems.clinical.site.resources import CONFLICT_SYSTEM, first_ms, has_conflict_tag
 
 _TOGETHER: Final = 100
 """Maximum number of resources in one transaction."""

@@ -17,7 +17,7 @@ import msgspec
 from ropewalk.cli import UPLOAD_S, CommandClient, Denied, Refusal, json_with
 from ropewalk.systems.clinical.cli.options import FHIR, Bundle, Resource
 from ropewalk.systems.clinical.fhir.definitions import RESOURCES
-from ropewalk.systems.clinical.links import is_conditional, references_of, relinked, urls_of
+from ropewalk.systems.clinical.site.links import is_conditional, references_of, relinked, urls_of
 
 _RELATIVE: Final = re.compile(r"(([A-Z][A-Za-z]+)/[A-Za-z0-9.-]{1,64})(?:/_history/.*)?")
 _WITH_FILES: Final = re.compile(rb'"resourceType"\s*:\s*"(?:DocumentReference|DiagnosticReport|Media)"')

@@ -25,10 +25,10 @@ from ropewalk.systems.clinical.fhir.codec import Resource, Unreadable, read, rea
 from ropewalk.systems.clinical.fhir.definitions import RESOURCES
 from ropewalk.systems.clinical.fhir.validation import check
 from ropewalk.systems.clinical.limits import FETCHED_PAGES_MAX, PAGE_DEFAULT
-from ropewalk.systems.clinical.links import references_of, relinked, urls_of
-from ropewalk.systems.clinical.match_rules import Demographics, Grade, compare
-from ropewalk.systems.clinical.origins import has_same_content, last_imported, origins_of
-from ropewalk.systems.clinical.ownership import SHARED
+from ropewalk.systems.clinical.machine.ownership import SHARED
+from ropewalk.systems.clinical.search.match_rules import Demographics, Grade, compare
+from ropewalk.systems.clinical.site.links import references_of, relinked, urls_of
+from ropewalk.systems.clinical.site.origins import has_same_content, last_imported, origins_of
 
 _KEY: Final = re.compile(rf"(([A-Z][A-Za-z]+)/{ANY_ID.pattern})(?:/_history/.*)?")
 _PATIENT_URL: Final = re.compile(rf"(.+)/Patient/({ANY_ID.pattern})(?:/\$everything)?/?")

@@ -24,11 +24,11 @@ from ropewalk.systems.clinical.fhir.codec import Resource, Unreadable, read, wri
 from ropewalk.systems.clinical.fhir.definitions import RESOURCES
 from ropewalk.systems.clinical.fhir.index_entries import parameters_of
 from ropewalk.systems.clinical.limits import PAGE_MAX, RESOURCE_BYTES_MAX
-from ropewalk.systems.clinical.links import references_of, relinked, urls_of
-from ropewalk.systems.clinical.origins import ORIGIN_URL, Origin, content_checksum, origins_of, with_origins
-from ropewalk.systems.clinical.resources import UNPACKED_FOR
-from ropewalk.systems.clinical.same_record import contradicts, shows_one_record
-from ropewalk.systems.clinical.versions import is_version_id
+from ropewalk.systems.clinical.machine.versions import is_version_id
+from ropewalk.systems.clinical.site.links import references_of, relinked, urls_of
+from ropewalk.systems.clinical.site.origins import ORIGIN_URL, Origin, content_checksum, origins_of, with_origins
+from ropewalk.systems.clinical.site.resources import UNPACKED_FOR
+from ropewalk.systems.clinical.site.same_record import contradicts, shows_one_record
 
 _SOURCE: Final = re.compile("[A-Za-z0-9-]{1,27}")
 """The name of a source. With a dot and a UUID it fits an id."""

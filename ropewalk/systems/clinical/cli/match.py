@@ -14,7 +14,7 @@ from ropewalk.cli import open_command_client, print_rows, say
 from ropewalk.systems.clinical.cli.options import FHIR, Entry, asked_by, patient_id, terms
 from ropewalk.systems.clinical.cli.remote import RemoteLogin, issues_in, open_remote, printable, remote_options
 from ropewalk.systems.clinical.fhir.codec import read, write
-from ropewalk.systems.clinical.messages import IMPORT, MATCH, MATCH_GRADE
+from ropewalk.systems.clinical.machine.messages import IMPORT, MATCH, MATCH_GRADE
 
 _SENT: Final = (
     "resourceType", "identifier", "name", "telecom", "gender", "birthDate", "address", "multipleBirthBoolean",

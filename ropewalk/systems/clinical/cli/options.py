@@ -12,7 +12,7 @@ import msgspec
 
 from ropewalk.cli import READ_ERRORS, CommandClient, client_options, read_error, say, source_of, stacked, unpacked
 from ropewalk.systems.clinical.fhir.primitives import FORMATS
-from ropewalk.systems.clinical.messages import BEHIND_TAG, WHO, WHY
+from ropewalk.systems.clinical.machine.messages import BEHIND_TAG, WHO, WHY
 from ropewalk.text import UnreadableText, decode
 
 FHIR: Final = "application/fhir+json"

@@ -14,11 +14,11 @@ import click
 
 from ropewalk.cli import CommandClient, open_command_client, print_rows, say, spinner
 from ropewalk.systems.clinical.cli.options import asked_by, bundles, terms
-from ropewalk.systems.clinical.documents import UNPACKED_KEY, unpacked_origin
+from ropewalk.systems.clinical.documents.documents import UNPACKED_KEY, unpacked_origin
+from ropewalk.systems.clinical.documents.traits import Traits
 from ropewalk.systems.clinical.fhir.codec import Resource, read_roughly
 from ropewalk.systems.clinical.limits import PAGE_MAX
-from ropewalk.systems.clinical.resources import UNPACKED_FOR
-from ropewalk.systems.clinical.traits import Traits
+from ropewalk.systems.clinical.site.resources import UNPACKED_FOR
 
 _COLUMNS: Final = {name: name for name in ("patient", "grade", "differences", "document", "earlier")}
 _DOCUMENTS_AT_ONCE: Final = 20

@@ -11,11 +11,12 @@ from ropewalk.core import NO_ID, checksum, encode_value
 from ropewalk.errors import NotAccepted
 from ropewalk.host import now_ns
 from ropewalk.runtime import ServiceHandle
-from ropewalk.systems.clinical.consents import UNNAMED_CALLER
-from ropewalk.systems.clinical.feed import feed_end
 from ropewalk.systems.clinical.fhir.codec import Resource
 from ropewalk.systems.clinical.limits import REGISTRATIONS_MAX, SUBSCRIPTIONS_MAX
-from ropewalk.systems.clinical.requests import FhirRequest
+from ropewalk.systems.clinical.machine.consents import UNNAMED_CALLER
+from ropewalk.systems.clinical.machine.versions import version_id
+from ropewalk.systems.clinical.site.feed import feed_end
+from ropewalk.systems.clinical.site.requests import FhirRequest
 from ropewalk.systems.clinical.subscriptions.elements import (
     MASK,
     SUBSCRIPTION,
@@ -44,7 +45,6 @@ from ropewalk.systems.clinical.subscriptions.registry import (
     registration_at,
     registry_of,
 )
-from ropewalk.systems.clinical.versions import version_id
 
 _MS: Final = 1_000_000
 

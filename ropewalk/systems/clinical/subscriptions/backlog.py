@@ -10,8 +10,8 @@ from collections.abc import AsyncIterator, Sequence
 from typing import Final, NamedTuple
 
 from ropewalk.runtime import ServiceHandle
-from ropewalk.systems.clinical.feed import changes_after, feed_end, versions_beyond
-from ropewalk.systems.clinical.versions import ResourceVersion
+from ropewalk.systems.clinical.machine.versions import ResourceVersion
+from ropewalk.systems.clinical.site.feed import changes_after, feed_end, versions_beyond
 
 WAIT_S: Final = 2.0
 """How long to wait for a change. The transfer of a state has no event, and is noticed after this time."""

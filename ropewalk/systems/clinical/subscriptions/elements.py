@@ -14,11 +14,11 @@ from ropewalk.systems.clinical.fhir.codec import Resource, read
 from ropewalk.systems.clinical.fhir.definitions import RESOURCES
 from ropewalk.systems.clinical.fhir.search import Search, Unsearchable, parse
 from ropewalk.systems.clinical.limits import SUBSCRIPTION_HEADER_BYTES_MAX
-from ropewalk.systems.clinical.outcomes import FHIR, Refused, refused
-from ropewalk.systems.clinical.resources import first_ms
+from ropewalk.systems.clinical.machine.versions import Versions, unpacked
+from ropewalk.systems.clinical.site.outcomes import FHIR, Refused, refused
+from ropewalk.systems.clinical.site.resources import first_ms
+from ropewalk.systems.clinical.site.unsupported import modifiers_in
 from ropewalk.systems.clinical.subscriptions.registry import SubscriptionTerms
-from ropewalk.systems.clinical.unsupported import modifiers_in
-from ropewalk.systems.clinical.versions import Versions, unpacked
 
 SUBSCRIPTION: Final = "Subscription"
 

@@ -8,7 +8,7 @@ Checked by: tests/systems/clinical/subscriptions/test_notifications.py
 from uuid import NAMESPACE_URL, uuid5
 
 from ropewalk.systems.clinical.fhir.codec import Resource
-from ropewalk.systems.clinical.versions import ResourceVersion, instant
+from ropewalk.systems.clinical.machine.versions import ResourceVersion, instant
 
 
 def id_only_notification(base: str, subscription: str, key: str, version: ResourceVersion) -> Resource:

@@ -23,10 +23,6 @@ from ropewalk.errors import NotAccepted, OutcomeUnknown, RopewalkError
 from ropewalk.host import now_ns
 from ropewalk.net import Answer, HttpSender, parse_retry_after
 from ropewalk.runtime import ServiceHandle
-from ropewalk.systems.clinical.charts import Charts
-from ropewalk.systems.clinical.chunks import file_in
-from ropewalk.systems.clinical.disclosure import Disclosure
-from ropewalk.systems.clinical.feed import stored_version
 from ropewalk.systems.clinical.fhir.codec import Resource, write
 from ropewalk.systems.clinical.fhir.subsets import SUBSETTED
 from ropewalk.systems.clinical.limits import (
@@ -36,11 +32,16 @@ from ropewalk.systems.clinical.limits import (
     REJECTED_MAX,
     REJECTED_PAUSE_S_MAX,
 )
-from ropewalk.systems.clinical.messages import Look
-from ropewalk.systems.clinical.outcomes import FHIR, Refused
-from ropewalk.systems.clinical.requests import FhirRequest
-from ropewalk.systems.clinical.resources import add_conflict_tag, resource_in
-from ropewalk.systems.clinical.search_index import Finder
+from ropewalk.systems.clinical.machine.chunks import file_in
+from ropewalk.systems.clinical.machine.messages import Look
+from ropewalk.systems.clinical.machine.versions import ResourceVersion, is_conflict
+from ropewalk.systems.clinical.search.charts import Charts
+from ropewalk.systems.clinical.search.search_index import Finder
+from ropewalk.systems.clinical.site.disclosure import Disclosure
+from ropewalk.systems.clinical.site.feed import stored_version
+from ropewalk.systems.clinical.site.outcomes import FHIR, Refused
+from ropewalk.systems.clinical.site.requests import FhirRequest
+from ropewalk.systems.clinical.site.resources import add_conflict_tag, resource_in
 from ropewalk.systems.clinical.subscriptions.backlog import FeedPosition, KeyedVersions, next_steps
 from ropewalk.systems.clinical.subscriptions.elements import (
     FULL_RESOURCE,
@@ -56,7 +57,6 @@ from ropewalk.systems.clinical.subscriptions.id_only import id_only_notification
 from ropewalk.systems.clinical.subscriptions.owners import search_by
 from ropewalk.systems.clinical.subscriptions.probes import Delivery, Probe, Prober
 from ropewalk.systems.clinical.subscriptions.registry import HEADER_SECRET, NotifiedCursor, Registration
-from ropewalk.systems.clinical.versions import ResourceVersion, is_conflict
 
 _FIRST_PAUSE_S: Final = 0.1
 _OWN_FAULT_PAUSE_S: Final = 0.5

@@ -11,10 +11,10 @@ from ropewalk.access import Guard, access_of, may_not
 from ropewalk.errors import NotAccepted
 from ropewalk.http import Problem
 from ropewalk.runtime import ServiceHandle
-from ropewalk.systems.clinical.consents import EMERGENCY
-from ropewalk.systems.clinical.messages import Asked
-from ropewalk.systems.clinical.requests import FhirRequest
-from ropewalk.systems.clinical.rights import SCOPE_PREFIXES, Rights
+from ropewalk.systems.clinical.machine.consents import EMERGENCY
+from ropewalk.systems.clinical.machine.messages import Asked
+from ropewalk.systems.clinical.site.requests import FhirRequest
+from ropewalk.systems.clinical.site.rights import SCOPE_PREFIXES, Rights
 from ropewalk.systems.clinical.subscriptions.registry import SubscriptionOwner
 
 

@@ -16,8 +16,8 @@ from enum import Enum, auto
 from typing import Final, NamedTuple
 
 from ropewalk.runtime import ServiceHandle
+from ropewalk.systems.clinical.machine.versions import ResourceVersion
 from ropewalk.systems.clinical.subscriptions.backlog import WAIT_S, FeedPosition, KeyedVersions, next_steps
-from ropewalk.systems.clinical.versions import ResourceVersion
 
 _PROBED_MAX: Final = 10_000
 """The most records that are remembered while the endpoint refuses all of them. Later ones are not tried."""

@@ -15,14 +15,15 @@ from ropewalk.events.webhooks import webhook_sender
 from ropewalk.host import RetryLoop, now_ns, open_tasks
 from ropewalk.net import HttpSender
 from ropewalk.runtime import ServiceHandle
-from ropewalk.systems.clinical.consents import site_actor
-from ropewalk.systems.clinical.events import is_record
-from ropewalk.systems.clinical.feed import changes_after, feed_end, range_of, scan, values_at
 from ropewalk.systems.clinical.limits import REGISTRATIONS_MAX
-from ropewalk.systems.clinical.messages import Asked, Write
-from ropewalk.systems.clinical.outcomes import Refused
-from ropewalk.systems.clinical.resources import change_of
-from ropewalk.systems.clinical.search_index import Finder
+from ropewalk.systems.clinical.machine.consents import site_actor
+from ropewalk.systems.clinical.machine.messages import Asked, Write
+from ropewalk.systems.clinical.machine.versions import is_conflict, version_id
+from ropewalk.systems.clinical.search.search_index import Finder
+from ropewalk.systems.clinical.site.events import is_record
+from ropewalk.systems.clinical.site.feed import changes_after, feed_end, range_of, scan, values_at
+from ropewalk.systems.clinical.site.outcomes import Refused
+from ropewalk.systems.clinical.site.resources import change_of
 from ropewalk.systems.clinical.subscriptions.elements import (
     SUBSCRIPTION,
     SenderMark,
@@ -40,7 +41,6 @@ from ropewalk.systems.clinical.subscriptions.registry import (
     registration_at,
     registry_of,
 )
-from ropewalk.systems.clinical.versions import is_conflict, version_id
 
 _PREFIX: Final = f"{SUBSCRIPTION}/"
 _WAIT_S: Final = 1.0

@@ -12,12 +12,12 @@ from ropewalk.errors import Unseen, invariant
 from ropewalk.replication.sites import ASK_KNOWN
 from ropewalk.runtime import Node
 from ropewalk.storage import seal_of
-from ropewalk.systems.clinical.audit_trail import Trail, asking_trail
-from ropewalk.systems.clinical.messages import ABSENT, Answer, Asked, Command, Look, Refusal
-from ropewalk.systems.clinical.messages import Write as WriteRecords
-from ropewalk.systems.clinical.resources import change_of, resource_in
+from ropewalk.systems.clinical.machine.audit_trail import Trail, asking_trail
+from ropewalk.systems.clinical.machine.messages import ABSENT, Answer, Asked, Command, Look, Refusal
+from ropewalk.systems.clinical.machine.messages import Write as WriteRecords
+from ropewalk.systems.clinical.machine.versions import Versions, merged, version_id
 from ropewalk.systems.clinical.service import records
-from ropewalk.systems.clinical.versions import Versions, merged, version_id
+from ropewalk.systems.clinical.site.resources import change_of, resource_in
 from ropewalk.testing import KEYS, PATIENCE_S, Passed, SiteProtocol, State, Violation, Write, run_sites
 
 _LINES: Final = 1_000_000

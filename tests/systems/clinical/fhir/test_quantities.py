@@ -5,10 +5,10 @@ from pathlib import Path
 import pytest
 
 from ropewalk.storage.local.sqlite import SqliteEngine
-from ropewalk.systems.clinical import search_index
 from ropewalk.systems.clinical.fhir import index_entries
 from ropewalk.systems.clinical.fhir.codec import read, read_roughly
 from ropewalk.systems.clinical.fhir.search import Unsearchable, parse
+from ropewalk.systems.clinical.search import search_index
 from tests.events.webhooks.receiver import receiving
 from tests.systems.clinical.sites import Json, keys_in, link_in, observation, open_site
 from tests.systems.clinical.subscriptions.hooks import ids_until, subscription

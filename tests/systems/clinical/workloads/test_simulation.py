@@ -2,7 +2,7 @@
 
 import pytest
 
-from ropewalk.systems.clinical import machine
+from ropewalk.systems.clinical.machine import machine
 from ropewalk.systems.clinical.workloads.simulation import run_clinical
 from ropewalk.testing.verdict import Passed, Violation
 

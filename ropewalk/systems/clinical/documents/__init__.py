@@ -1,0 +1,1 @@
+"""Documents, such as patient summaries, and their unpacking into records."""

@@ -1,0 +1,1 @@
+"""The FHIR interactions and operations of a site, over HTTP."""

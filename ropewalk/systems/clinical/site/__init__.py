@@ -1,0 +1,1 @@
+"""A site's handling of requests: rights, bodies, files, strong calls, and the feed of its changes."""
