@@ -9,7 +9,8 @@ from ropewalk.app.database.evolution.stamps import modules_of
 from ropewalk.app.database.rows.codec import RowCodec
 from ropewalk.app.database.rows.records import class_of_tag
 from ropewalk.http.openapi import _short_names
-from ropewalk.moves import MOVES
+from ropewalk.moves import MOVES, stored_path
+from ropewalk.runtime import Node
 
 TABLES_OF_07 = "ropewalk.app.transactions.tables"
 
@@ -32,3 +33,9 @@ def test_an_untyped_value_names_our_classes_as_0_7_did() -> None:
 def test_a_name_clash_in_openapi_is_resolved_as_in_0_7() -> None:
     names = _short_names([f"{Page.__module__}.Page", "shop.Page"])
     assert sorted(names.values()) == ["ShopPage", "TransactionsPage"]
+
+
+def test_a_module_that_became_a_folder_keeps_its_path_of_0_9() -> None:
+    assert stored_path(Node.__module__) == "ropewalk.runtime.node"
+    assert class_of_tag("ropewalk.runtime.node:Node") is Node
+    assert class_of_tag("ropewalk.storage.read_levels:AtLeast") is ropewalk.AtLeast

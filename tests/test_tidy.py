@@ -135,8 +135,9 @@ def test_a_planted_upward_import_is_found(tmp_path: Path) -> None:
     for package in packages:
         (tmp_path / package).mkdir(parents=True)
         (tmp_path / package / "__init__.py").touch()
-    for layer in *ROOT.glob("ropewalk/*.py"), *ROOT.glob("ropewalk/app/*.py"):
-        (tmp_path / layer.relative_to(ROOT)).touch()
+    for container in "", "app", "storage", "systems/clinical":
+        for layer in (ROOT / "ropewalk" / container).glob("*.py"):
+            (tmp_path / layer.relative_to(ROOT)).touch()
     assert check_imports(tmp_path).returncode == 0
     (tmp_path / "ropewalk" / "core" / "__init__.py").write_text("import ropewalk.storage\n")
     (tmp_path / "ropewalk" / "app" / "database" / "__init__.py").write_text("import ropewalk.app.node\n")

@@ -7,7 +7,8 @@ leads all partitions, so only its nodes count.
 
 The cost of a counter's command comes from the profile, and that of the user's code from the workload. The other costs
 are twice the benchmarks' results, since a virtual machine's speed varies that much. `ASSUMPTIONS` lists them. The
-costs of reads, several processes, routers, spanning writes, jobs and workflows are the ratios of `runtime.cluster.scale_out`.
+costs of reads, several processes, routers, spanning writes, jobs and workflows are the ratios of
+`runtime.cluster.scale_out`.
 
 Checked by: tests/advice/test_sizing.py
 """

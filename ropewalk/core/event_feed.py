@@ -6,7 +6,7 @@ pace, recognizes duplicates, and can restart at any retained event.
 Promise:    events are numbered from 1 without a gap, in the order of what caused them; the same records give the same
             events in every replica.
 Not given:  that an event is kept for ever: the oldest leave memory when there are more than `core.limits` allows, and
-            stay in the `older` ones for a period, and while a reader needs them (`ropewalk.storage.indexes.event_history`).
+            stay in the `older` ones for a period, and while a reader needs them (`storage.indexes.event_history`).
 Checked by: tests/core/test_event_feed.py
 """
 

@@ -8,7 +8,7 @@
 
     Service.keyed(…, operations=operations_of(LIBRARY.endpoints))
 
-Streams, files and foreign formats need the request itself: they are raw `Operation`s (`ropewalk.runtime.service.operations`).
+Streams, files and foreign formats need the request itself: they are raw `Operation`s (`runtime.service.operations`).
 
 By default an endpoint's body is the command or query itself. If it differs, `to_command` converts it: a function, or
 a command or query type with fields of the same names. `to_response` converts the machine's reply to the response.

@@ -8,6 +8,7 @@ import re
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
+from importlib import import_module
 from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory, mkdtemp
@@ -27,7 +28,7 @@ from ropewalk.app.state_machine.machine import AppMachine
 from ropewalk.app.testing import AppTest
 from ropewalk.core.lsm.ordered_store import OrderedStore, StoreSizes
 from ropewalk.core.partitioning import PartitionId
-from ropewalk.storage.local.files import FileSegmentStore
+from ropewalk.storage import FolderLock
 from tests.differential import untidy
 
 Step = tuple[str, dict[str, Any]] | App
@@ -117,7 +118,8 @@ def small_stores(app: App, sizes: dict[str, Any]) -> Iterator[None]:
     """Give `app.test` a server's stores, with tiny memtables and files. It no longer reads all rows after a call."""
 
     def new_store() -> OrderedStore:
-        return app._machine(FileSegmentStore(Path(mkdtemp(dir=folder))), PartitionId(app.name)).store
+        files = import_module(FolderLock.__module__)  # Its path differs between the two releases.
+        return app._machine(files.FileSegmentStore(Path(mkdtemp(dir=folder))), PartitionId(app.name)).store
 
     with TemporaryDirectory() as folder, pytest.MonkeyPatch.context() as patch:
         patch.setattr("ropewalk.app.application.StoreSizes", lambda **usual: StoreSizes(**usual | sizes))

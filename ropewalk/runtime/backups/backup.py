@@ -5,7 +5,7 @@
                 chains/0  S ─ ─ ┊ ─       messages with them are in the same cut.
                                cut
 
-So a backup costs the service as much as an ordinary snapshot, and `ropewalk.runtime.backups.restore` needs no service code.
+So a backup costs the service as much as an ordinary snapshot, and `runtime.backups.restore` needs no service code.
 A service with a blob store adds the blobs that its state references (`BACKUP_BLOBS`).
 
 A step (`open_step`) goes from one cut to a later one. It pauses no leader and forces no snapshot, so the archive and

@@ -75,7 +75,7 @@ class StaleReader(Protocol):
 
 
 class PlacedPartition:
-    """A partition of a cluster: see `ropewalk.runtime.service.handles.PartitionHandle`. `local` is its replica here."""
+    """A partition of a cluster: see `runtime.service.handles.PartitionHandle`. `local` is its replica here."""
 
     def __init__(self, identity: Identity, remote: RemotePartition, clock_ns: Callable[[], int]) -> None:
         self.identity = identity

@@ -1,4 +1,4 @@
-"""Independent queries for a service's partitions, read together. `ropewalk.runtime.calls.dispatch` does this for commands.
+"""Independent queries for a service's partitions, read together. `runtime.calls.dispatch` does this for commands.
 
     submit ──► a task for each partition ──► one wait at its replica, or one RPC to its leader ──► outcomes
                                              └─ unfinished or rerouted: the query continues in its own task

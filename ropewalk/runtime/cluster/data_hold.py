@@ -2,7 +2,7 @@
 
     held ──`ropewalk resume`──► resuming ──the archive is marked──► work begins ──timers are released──► running
 
-The state is stored (`ropewalk.storage.local.identity`), and only the processes of held data poll it. Each of them takes all
+The state is stored (`storage.local.identity`), and only the processes of held data poll it. Each of them takes all
 steps, which are idempotent. So a resumption also works while no node runs, and survives a crash.
 
 Promise:    held data begins no background work. Resumed data begins none before its archive has disowned the

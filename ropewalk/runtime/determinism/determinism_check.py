@@ -9,7 +9,7 @@
 The other process has another hash seed, a clock that is ten years ahead, and its own random numbers and global
 variables. So a machine that depends on one of them is found at once, and not after the first crash.
 
-Where the service can't be made again (`ropewalk.runtime.service.service_loader`) nothing is compared: `unavailable` says why,
+Where the service can't be made again (`runtime.service.service_loader`) nothing is compared: `unavailable` says why,
 and so does one log line. `watch` (`ropewalk.runtime.determinism.purity`) works for such a service too.
 
 Promise:    a machine that depends only on what it is given has no difference.

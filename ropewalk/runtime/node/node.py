@@ -143,7 +143,7 @@ async def open_node(
     this one runs. With `copy`, the data is held like restored data: no job, task of a companion or enqueued command
     of an app runs. Later starts are held too, until `ropewalk resume`.
 
-    A forward jump of the system clock is followed only once it is confirmed: see `ropewalk.runtime.clocks.guarded_clock`. A
+    A forward jump of the system clock is followed only once it is confirmed: see `runtime.clocks.guarded_clock`. A
     custom `clock_ns` is followed at once, and so is the system clock with the engine `memory:`.
     """
     opening = open_nodes(
@@ -559,7 +559,7 @@ async def _act_while_leading(leads: Callable[[], bool], act: Callable[[], Corout
 class Node:
     """A running service with its companions, from `open_node`.
 
-    See `ropewalk.runtime.service.handles.ServiceHandle`. `coordinators` are the companions that decide transactions. `homes`
+    See `runtime.service.handles.ServiceHandle`. `coordinators` are the companions that decide transactions. `homes`
     is the number of partitions that hold keys if the service grew without moving them, else 0.
 
     Under access control, `access` has the process's settings and keys, and `guard` identifies the callers of a

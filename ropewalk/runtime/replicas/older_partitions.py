@@ -1,6 +1,6 @@
 """Refuses a start on data that is not from one moment: a partition that was restored alone, or a lost service.
 
-The evidence is the numbers of the messages between partitions, and the stamps of `ropewalk.storage.local.start_stamps`. A
+The evidence is the numbers of the messages between partitions, and the stamps of `storage.local.start_stamps`. A
 cluster's roster and its nodes' folders show which services have run, and its engine stores each log's position at
 the last start.
 

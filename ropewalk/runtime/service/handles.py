@@ -4,7 +4,7 @@
     service.at("ada")                  the partition of a key
     service.companions["bank-sagas"]   a service that runs on the same nodes
 
-Code that depends on these, and not on `ropewalk.runtime.node.node`, also works for a partition that another process leads.
+Code that depends on these, and not on `runtime.node.node`, also works for a partition that another process leads.
 
 Checked by: tests/runtime/test_handles.py
 """

@@ -2,7 +2,7 @@
 
 A machine under watch applies each command twice, with the same state, and looks at the state and the command before
 and after. So a function that raises, draws a random number, counts in a global variable or changes what it was given
-is told with the command at which it did, and not with what comes of it later. `ropewalk.runtime.determinism.purity` finds the
+is told with the command at which it did, and not with what comes of it later. `runtime.determinism.purity` finds the
 clocks, and names the lines.
 
 Checked by: tests/testing/simulation/test_user_service.py

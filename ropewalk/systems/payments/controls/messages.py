@@ -101,7 +101,7 @@ class GetReversalState(Query, frozen=True):
 
 
 class GetSeal(Query, frozen=True):
-    """Get the length and newest chained hash of a shard's audit journal (`ropewalk.storage.indexes.audit_journal`)."""
+    """Get the length and newest chained hash of a shard's audit journal (`storage.indexes.audit_journal`)."""
 
 
 class ControlView(msgspec.Struct, frozen=True):
