@@ -18,9 +18,10 @@ from benchmarks.children import Failure, bounded_for, run_row
 from benchmarks.comparison import compare, ratio_table
 from benchmarks.environment import Environment, look_around
 from benchmarks.measures import FULL, QUICK, Result, Scale
+from benchmarks.methods import SUBJECTS
 from benchmarks.picture import draw
-from benchmarks.report import Report, merged, points_in, resumed, to_checkpoint, to_json
-from benchmarks.rows import MAIN_ROWS, ROWS
+from benchmarks.report import Report, resumed, to_checkpoint, to_json
+from benchmarks.rows import MAIN_ROWS, PUBLISHED_ROWS, ROWS
 from benchmarks.table import table
 
 _ROOT = Path(__file__).parents[1]
@@ -46,7 +47,6 @@ def _row_names(context: click.Context, option: click.Parameter, values: Sequence
 @click.option("--seconds", type=_POSITIVE, help=f"The length of a timed round.  [default: {FULL.seconds:g}]")
 @click.option("--share", type=_POSITIVE, help="Multiply the size of states and of counted rounds.  [default: 1]")
 @click.option("--quick", is_flag=True, help="One short round, small states: shows that it works, not how fast.")
-@click.option("--save", is_flag=True, help="With --only: put these rows into benchmarks/results.json.")
 @click.option("--resume", is_flag=True, help="Continue the last whole run with the rows that it did not measure.")
 @click.option("--json", "as_json", is_flag=True, help="Print the results as JSON and nothing else.")
 @click.option(
@@ -62,7 +62,6 @@ def main(
     against: str | None,
     runs: int | None,
     quick: bool,
-    save: bool,
     resume: bool,
     as_json: bool,
     folder: Path,
@@ -70,15 +69,14 @@ def main(
 ) -> None:
     """Measure Ropewalk on this machine, beside PostgreSQL and the raw disk.
 
-    The whole run writes benchmarks/results.json and docs/images/throughput.png.
+    Without --only, it runs the rows that the manual publishes, and writes benchmarks/results.json and
+    docs/images/throughput.png.
     """
     changed = {name: value for name, value in sizes.items() if value is not None}
     scale = msgspec.structs.replace(QUICK if quick else FULL, **changed)
     is_full = scale.share == FULL.share and scale.rounds >= FULL.rounds and scale.seconds >= FULL.seconds
-    if save and not is_full:
-        raise click.UsageError("Only full-size runs are saved: leave out --save, or the options that shorten the run")
-    if against is not None and (save or resume):
-        raise click.UsageError("A comparison can't be saved or resumed: use --json to keep its figures")
+    if against is not None and resume:
+        raise click.UsageError("A comparison can't be resumed: use --json to keep its figures")
     if runs and against is None:
         raise click.UsageError("--runs needs --against")
     is_whole = not only and is_full
@@ -90,6 +88,9 @@ def main(
         console.width = _FILE_COLUMNS
     environment = look_around(folder)
     console.print(environment.line(), highlight=False)
+    for subject in SUBJECTS:
+        if set(only).intersection(subject.rows.split()):
+            console.print(f"{subject.title}. {subject.method}", highlight=False, markup=False)
     if against is not None:
         compared = _compare(against, only or MAIN_ROWS, scale, runs=runs or 1, folder=folder, console=console)
         if as_json:
@@ -97,7 +98,7 @@ def main(
         sys.exit(1 if compared["failures"] else 0)
     began, commit = time.monotonic(), commits.current()
     report = _resumed(environment) if resume else Report(environment)
-    names = only or [name for name in ROWS if name not in report.rows]
+    names = only or [name for name in PUBLISHED_ROWS if name not in report.rows]
     for name, tell in _with_progress(names, console):
         row_began = time.monotonic()
         result = run_row(bounded_for(ROWS[name], scale), scale, folder=folder, tell=tell)
@@ -112,12 +113,6 @@ def main(
         RESULTS.write_bytes(to_json(report))
         draw(report.points, PICTURE)
         console.print(f"wrote {RESULTS.relative_to(_ROOT)} and {PICTURE.relative_to(_ROOT)}")
-    elif save:
-        RESULTS.write_bytes(merged(RESULTS.read_bytes(), report))
-        console.print(f"updated {RESULTS.relative_to(_ROOT)}")
-        if report.points:
-            draw(points_in(RESULTS.read_bytes()), PICTURE)
-            console.print(f"updated {PICTURE.relative_to(_ROOT)}")
     if as_json:
         sys.stdout.buffer.write(to_json(report))
     sys.exit(1 if report.failures else 0)

@@ -66,10 +66,6 @@ class _Line(msgspec.Struct, frozen=True, omit_defaults=True):
     row: str
     commit: str = ""
     row_s: float = 0.0
-    processor: str = ""
-    """Set if the measure was taken on another processor than the rest of the file."""
-    python: str = ""
-    """The same for another version of Python."""
 
 
 def to_json(report: Report) -> bytes:
@@ -82,27 +78,6 @@ def to_json(report: Report) -> bytes:
         "failures": report.failures,
     }
     return _formatted(content)
-
-
-def merged(stored: bytes, report: Report) -> bytes:
-    """The stored results, with the report's measures in place of those of the same name, and new ones at the end.
-
-    The report's series of points replace the stored ones too.
-    """
-    content = msgspec.json.decode(stored)
-    lines = {line["name"]: line for line in content["measures"]}
-    here = {"processor": report.environment.processor, "python": report.environment.python}
-    differences = {name: value for name, value in here.items() if value != content["environment"][name]}
-    for measure in report.measures:
-        lines[measure.name] = msgspec.structs.replace(_line(report, measure), **differences)
-    new_series = {point.series for point in report.points}
-    kept_points = [point for point in content["points"] if point["series"] not in new_series]
-    return _formatted({**content, "measures": list(lines.values()), "points": kept_points + _points(report)})
-
-
-def points_in(stored: bytes) -> list[Point]:
-    """Return the picture's points from stored results."""
-    return msgspec.convert(msgspec.json.decode(stored)["points"], list[Point])
 
 
 def _points(report: Report) -> list[Point]:

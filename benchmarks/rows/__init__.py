@@ -189,3 +189,12 @@ ROWS: Final = {
 
 MAIN_ROWS: Final = ("app-calls", "app-served", "app-connect", "app-cluster", "idle-cluster", "keyed")
 """The rows that `--against` compares by default."""
+
+PUBLISHED_ROWS: Final = (
+    *("app", "app-reads", "app-lone", "search", "job-streams", "erasure", "jobs", "workflows-short"),
+    *("reports", "migrations-million", "keyed", "app-partitions", "app-costs", "app-cluster"),
+    *("scale-out", "scale-out-queries", "scale-out-steps", "scale-out-nodes", "one-partition"),
+    *("postgresql", "ledger", "ledger-sizes", "ledger-callers", "cards-latency"),
+    *("checkouts", "checkouts-workers", "spike-devices", "spike-connections"),
+)
+"""The rows whose figures the manual and the advisor use. A whole run measures and saves these."""

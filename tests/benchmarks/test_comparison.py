@@ -61,8 +61,7 @@ def test_ratios_are_of_medians_and_need_a_figure_on_both_sides() -> None:
     ("arguments", "message"),
     [
         ("--against no-such-commit", "not a commit"),
-        ("--against HEAD --save", "can't be saved"),
-        ("--only keyed --share 0.5 --save", "full-size"),
+        ("--against HEAD --resume", "can't be resumed"),
         ("--only keyed,nothing", "'nothing'"),
         ("--only keyed --runs 2", "needs --against"),
     ],

@@ -18,7 +18,7 @@ from benchmarks.driving import drive
 from benchmarks.environment import look_around
 from benchmarks.measures import Measure, Point, Result, Round, Scale, median_round
 from benchmarks.picture import draw
-from benchmarks.report import Report, merged, points_in, resumed, to_checkpoint, to_json
+from benchmarks.report import Report, resumed, to_checkpoint, to_json
 from benchmarks.rows import ROWS, Row
 from benchmarks.table import table
 
@@ -94,30 +94,6 @@ def test_the_json_says_what_is_kept_and_how_it_compares() -> None:
     assert (by_name["fast"]["must_is_kept"], by_name["slow"]["must_is_kept"]) == (True, False)
     assert content["failures"] == {"b": "it broke"}
     assert content["environment"]["cores"] == len(os.sched_getaffinity(0))
-
-
-def test_saving_some_rows_replaces_them_and_keeps_the_others(tmp_path: Path) -> None:
-    def report(**values: float) -> Report:
-        measures = [Measure(name, "ms", value) for name, value in values.items()]
-        return Report(look_around(tmp_path)).with_row("row", Result(measures))
-
-    saved = json.loads(merged(to_json(report(a=1, b=2)), report(c=4, a=3)))
-    assert [(each["name"], each["value"]) for each in saved["measures"]] == [("a", 3), ("b", 2), ("c", 4)]
-    assert not any("processor" in each for each in saved["measures"])
-
-    saved["environment"] |= {"processor": "another", "python": "another"}
-    again = json.loads(merged(json.dumps(saved).encode(), report(b=5)))
-    assert [each.get("processor") for each in again["measures"]] == [None, look_around(tmp_path).processor, None]
-    assert [each.get("python") for each in again["measures"]] == [None, look_around(tmp_path).python, None]
-
-
-def test_saving_a_row_replaces_its_series_in_the_picture(tmp_path: Path) -> None:
-    def report(*points: Point) -> Report:
-        return Report(look_around(tmp_path)).with_row("row", Result([], list(points)))
-
-    stored = to_json(report(Point("ours", 1, 10, 1), Point("ours", 8, 20, 1), Point("peer", 1, 30, 1)))
-    saved = merged(stored, report(Point("ours", 1, 12_345.6, 2)))
-    assert points_in(saved) == [Point("peer", 1, 30, 1), Point("ours", 1, 12_350, 2)]
 
 
 def test_a_resumed_run_keeps_the_measured_rows_and_forgets_the_failed_ones() -> None:

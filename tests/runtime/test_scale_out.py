@@ -1,5 +1,7 @@
 """Measured costs reach the estimates, the advice and the manual."""
 
+import json
+
 import msgspec
 import pytest
 
@@ -7,7 +9,7 @@ from benchmarks import players
 from benchmarks.environment import look_around
 from benchmarks.measures import Result
 from benchmarks.process_costs import Cost
-from benchmarks.report import Report, merged
+from benchmarks.report import Report, to_json
 from benchmarks.rows.scale_out import _bounds, _query_cost
 from ropewalk import open_engine, open_node
 from ropewalk.app.callables.calls.functions import Options
@@ -80,7 +82,7 @@ def test_capacity_follows_the_reads_and_ends_at_the_router(workers, options, cap
 def test_the_ratios_and_their_tables_are_fresh():
     assert costs_in(RESULTS) == measured_costs(), "run `make reference`"
     for table in capacity_tables(RESULTS):
-        assert table in (RESULTS.parents[1] / "docs/concepts/capacity.md").read_text()
+        assert table in (RESULTS.parents[1] / "docs/operations/scaling.md").read_text()
 
 
 def test_saved_results_become_the_ratios(tmp_path):
@@ -95,7 +97,9 @@ def test_saved_results_become_the_ratios(tmp_path):
     measures = [each for kind, known in COSTS.kinds.items() for each in _bounds(rounds(100 * known.cost), kind)]
     measures.append(_query_cost("POST", [Cost(1, 50, 50)], [Cost(1, 200, 200)]))
     report = Report(look_around(tmp_path)).with_row("scale-out", Result(measures))
-    (saved := tmp_path / "results.json").write_bytes(merged(RESULTS.read_bytes(), report))
+    results = json.loads(RESULTS.read_bytes())
+    results["measures"] += json.loads(to_json(report))["measures"]
+    (saved := tmp_path / "results.json").write_text(json.dumps(results))
     for kind, known in COSTS.kinds.items():
         each = costs_in(saved).kinds[kind]
         figures = each.cost, each.bound(8), each.routed().bound(8), each.router_cost

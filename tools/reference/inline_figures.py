@@ -13,7 +13,7 @@ from typing import Final
 
 from tools.reference.measured import Figure, figures_in, rounded
 
-PAGES: Final = ("README.md", "docs/reference/sizing.md", "docs/guides/console.md")
+PAGES: Final = ("docs/operations/advise.md",)
 
 SHOP_FIGURES: Final = "ropewalk/systems/commerce/measured.json"
 """The figures of the shop's note in the advisor."""
@@ -26,9 +26,6 @@ _FIX_EVERY_MS: Final = 30_000
 _CARDS: Final = "card purchases over TCP at 1,000 a second"
 _CHECKOUTS: Final = "checkouts completed with a payment worker, 64 connections"
 _CONNECTIONS: Final = "a fix's processor time on a new connection, against a kept one, 256 callers"
-_BESIDE_ACH: Final = (
-    "a card's longest wait while 1,000,000 ACH entries are uploaded, settled, returned and downloaded"
-)
 
 
 def inline_figures(results: Path) -> dict[str, str]:
@@ -48,8 +45,6 @@ def inline_figures(results: Path) -> dict[str, str]:
         "devices_per_core": _FIX_EVERY_MS / fix_ms,
         "card_p50_ms": saved[Figure(f"{_CARDS}, p50")],
         "card_p99_ms": saved[Figure(f"{_CARDS}, p99")],
-        "card_beside_ach_ms": saved[Figure(_BESIDE_ACH)],
-        "console_percent": saved[Figure("console: share of a core for 5 open pages that keep changing")],
     }
     return {name: rounded(value, digits=2) for name, value in values.items()}
 

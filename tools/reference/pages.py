@@ -123,7 +123,7 @@ def main(folder: Path) -> None:
     root = folder.resolve().parents[1]
     readme = root / "README.md"
     readme.write_text(filled_readme(readme.read_text(), RESULTS))
-    write_costs(root / "docs" / "concepts" / "capacity.md")
+    write_costs(root / "docs" / "operations" / "scaling.md")
     write_figures(root, RESULTS)
 
 

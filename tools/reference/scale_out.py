@@ -4,13 +4,13 @@ Checked by: tests/runtime/test_scale_out.py
 """
 
 from collections.abc import Mapping
-from math import ceil, inf
+from math import inf
 from pathlib import Path
 from typing import Any, Final
 
 import msgspec
 
-from ropewalk.runtime.cluster.scale_out import CommandKind, CommandScaling, ScaleOutCosts, measured_costs
+from ropewalk.runtime.cluster.scale_out import CommandKind, CommandScaling, ScaleOutCosts
 from tools.reference.markdown import table
 
 _WORDS: Final[dict[CommandKind, str]] = {
@@ -28,10 +28,8 @@ _SPANNING: Final = "app on four partitions, transfers across two: processor time
 
 
 def costs_in(results: Path) -> ScaleOutCosts:
-    """Return the ratios in saved results. Without the row `scale-out`, the present ones stay."""
+    """Return the ratios in saved results."""
     measures = _measures_in(results)
-    if not any(each["row"] == "scale-out" for each in measures.values()):
-        return measured_costs()
 
     def measured(kind: CommandKind, deployment: str) -> dict[int, Any]:
         names = {n: f"upper bound of {n} {deployment} against one worker: {_WORDS[kind]}" for n in _WORKERS + _NODES}
@@ -58,7 +56,7 @@ def costs_in(results: Path) -> ScaleOutCosts:
 
 
 def capacity_tables(results: Path) -> list[str]:
-    """Return the tables of the page on capacity: the costs, the bounds, and the cores for a million writes."""
+    """Return the tables of the page on scaling: the costs, the bounds, and the cores for a million writes."""
     measures = _measures_in(results)
     leader, follower, nats = (
         round(measures[f"app on three nodes: a command's processor time, {part}"]["value"])
@@ -68,9 +66,6 @@ def capacity_tables(results: Path) -> list[str]:
         round(measures[name]["details"]["processor_us"])
         for name in ("app on three nodes, 64 callers", "keyed machine in plain Python, batches of 1,000")
     )
-    counter = ceil(1e6 / measures["a counter over HTTP with ids, 64 connections"]["value"])
-    # The cluster may use both of the machine's cores.
-    ledger = ceil(2e6 / measures["three replicas: batches of 8,190 as rows over HTTP, 2 callers"]["value"])
     costs = [
         ("an app's command on its leader, with HTTP", f"{leader} µs", "`app-costs`"),
         ("storing its rows, on each of two followers", f"{follower} µs", "`app-costs`"),
@@ -85,19 +80,12 @@ def capacity_tables(results: Path) -> list[str]:
             f"{measures[_SPANNING]['value']:.1f} times a local one",
             "`app-partitions`",
         ),
-        ("a counter as a custom state machine, with HTTP, on one node", f"at most {counter} µs", "`counters`"),
         ("a custom state machine's command in a batch of 1,000, on one node", f"{keyed} µs", "`keyed`"),
-        (
-            "a ledger transfer with the extra `fast`, in a batch of 8,190, on three nodes with NATS",
-            f"at most {ledger} µs",
-            "`cluster`",
-        ),
     ]
     writes = {
         "an app's commands, behind a load balancer": [balanced],
         "an app's commands, sent to their leaders, as `app.connect` does": [leader, follower, follower, nats],
         "batches for a custom state machine, without HTTP and NATS": [keyed] * 3,
-        "batches for the ledger": [ledger],
     }
     cores = [(name, " + ".join(map(str, us)), f"{sum(us) / _PLANNED_USE:,.0f}") for name, us in writes.items()]
     return [
