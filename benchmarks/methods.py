@@ -165,9 +165,9 @@ SUBJECTS: Final = (
         "jobs workflows-short",
         "Jobs and steps are empty, and each system has one worker process. Producers enqueue one job at a time. "
         "Celery runs on Redis with `appendfsync always`. *Three processes* are producers, server and worker; in *one "
-        "process* the queue is a library. A ratio is against the best peer in either arrangement. DBOS runs workflows as "
-        "plain functions in threads, which is faster, on the better of SQLite and PostgreSQL. Each side has the best "
-        "of 1, 4, 16 and 64 callers.",
+        "process* the queue is a library. A ratio is against the best peer in either arrangement. DBOS runs "
+        "workflows as plain functions in threads, which is faster, on the better of SQLite and PostgreSQL. Each side "
+        "has the best of 1, 4, 16 and 64 callers.",
     ),
     Subject(
         "Backlogs of jobs, and long workflows",

@@ -15,6 +15,7 @@ Commands with `make` are those of a clone, and only looked up in the Makefile. `
 Every port that a page names behind a host or in a port option is replaced by a free one, wherever the page has it.
 """
 
+import json
 import os
 import re
 import signal
@@ -31,7 +32,9 @@ import pytest
 
 from benchmarks.environment import look_around
 from benchmarks.measures import Measure, Result
+from benchmarks.methods import SUBJECTS
 from benchmarks.report import Report, to_json
+from benchmarks.rows import PUBLISHED_ROWS
 from ropewalk.host.ports import claim_ports
 from tests.page_edits import edited
 from tests.ports import consecutive_ports
@@ -44,6 +47,7 @@ from tools.reference.pages import GENERATED, filled_readme, pages
 
 ROOT = Path(__file__).parents[1]
 PAGES = [*sorted(ROOT.glob("*.md")), *sorted((ROOT / "docs").rglob("*.md"))]
+BOOK = sorted((ROOT / "docs" / "book").glob("*.md"))
 FENCE = re.compile(r"^```(\w+)(?: (\S+))?\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 LINK = re.compile(r"\]\(([^)\s]+)\)|(?:src|href|srcset)=\"([^\"]+)\"")
 HEADING = re.compile(r"^#+ (.*)$", re.MULTILINE)
@@ -120,11 +124,6 @@ def is_continued(line: str) -> bool:
 def without_blanks(lines: list[str]) -> list[str]:
     """The lines that show something, without the blanks at their ends."""
     return [line.rstrip() for line in lines if line.strip()]
-
-
-def book_pages() -> list[Path]:
-    contents = (ROOT / "docs" / "index.md").read_text().partition("\n## Build an app\n")[2].partition("\n## ")[0]
-    return [ROOT / "docs" / link for link, _ in LINK.findall(contents)]
 
 
 def waiting_for_servers(step: Step) -> Step:
@@ -220,9 +219,9 @@ def run(page_steps: list[Step], folder: Path, shims: Path | None = None) -> list
 @pytest.mark.second_tier
 def test_what_a_page_shows_runs_and_prints_what_it_says(page: Path, tmp_path: Path, tmp_path_factory) -> None:
     # A newcomer's first pages run the installed command itself.
-    shims = None if page.name in ("README.md", "first-app.md") else tmp_path_factory.mktemp("shims")
+    shims = None if page.name in ("README.md", "start.md") else tmp_path_factory.mktemp("shims")
     page_steps = [step for step in steps(page.read_text()) if not is_of_a_clone(step)]
-    if page in book_pages():
+    if page in BOOK:
         page_steps = [waiting_for_servers(step) for step in page_steps]
     # Without credentials, the client of S3 would ask a cloud's metadata service for some.
     assert not [step for step in page_steps if "s3://" in step.command], "Tests stay on this machine. Use ```text."
@@ -356,11 +355,7 @@ def test_every_page_is_reached_from_the_readme() -> None:
 
 
 def test_the_path_of_an_apps_author_teaches_by_example_and_never_names_the_service_class() -> None:
-    part = (ROOT / "docs" / "index.md").read_text().partition("\n## Build an app\n")[2].partition("\n## ")[0]
-    texts = {link: (ROOT / "docs" / link).read_text() for link, _ in LINK.findall(part)}
-    first, *_, last = texts
-    assert (first, last) == ("tutorials/install.md", "guides/production.md")
-    assert {"guides/app-permissions.md", "guides/webhooks.md", "guides/archive.md"} <= texts.keys()
+    texts = {page.name: page.read_text() for page in BOOK}
     service = re.compile(r"\bService\b(?!\]\n)")  # A systemd unit has a section [Service].
     assert [link for link, text in texts.items() if service.search(text)] == []
     book = "\n".join(texts.values())
@@ -381,7 +376,7 @@ def test_the_readme_repeats_the_headlines_of_the_last_benchmarks() -> None:
     readme = (ROOT / "README.md").read_text()
     assert readme == filled_readme(readme, ROOT / "benchmarks" / "results.json"), "run `make reference`"
     table = readme.partition("<!-- measured -->")[2].partition("<!-- end -->")[0]
-    missing = [each.ours.measure for each in HEADLINES if each.is_required and each.workload not in table]
+    missing = [each.ours.measure for each in HEADLINES if each.workload not in table]
     assert missing == [], "measure these"
 
 
@@ -392,17 +387,17 @@ def test_the_readme_repeats_the_headlines_of_the_last_benchmarks() -> None:
             "transfers/s",
             12_321.6,
             10_000,
-            "12,300 transfers/s | PostgreSQL 15 | 10,000 transfers/s | 1.2 times as fast",
+            "12,300 transfers/s | PEER | 10,000 transfers/s | 1.2 times as fast",
         ),
-        ("transfers/s", 500, 1_000, "500 transfers/s | PostgreSQL 15 | 1,000 transfers/s | **2 times slower**"),
-        ("s", 6, 0.05, "6 s | PostgreSQL 15 | 0.05 s | **120 times slower**"),
-        ("s", 1.02, 1, "1.02 s | PostgreSQL 15 | 1 s | about as fast"),
+        ("transfers/s", 500, 1_000, "500 transfers/s | PEER | 1,000 transfers/s | **2 times slower**"),
+        ("ms", 6, 0.05, "6 ms | PEER | 0.05 ms | **120 times slower**"),
+        ("ms", 1.02, 1, "1.02 ms | PEER | 1 ms | about as fast"),
     ],
 )
 def test_the_readme_has_both_figures_and_says_which_is_faster(
     tmp_path: Path, unit: str, ours: float, theirs: float, cells: str
 ) -> None:
-    headline = next(each for each in HEADLINES if each.unit == unit)
+    headline = next(each for each in HEADLINES if each.unit == unit and not each.ours.detail)
     measures = [
         Measure(headline.ours.measure, unit, ours, must=3_000),
         Measure(headline.theirs.measure, unit, theirs),
@@ -410,7 +405,14 @@ def test_the_readme_has_both_figures_and_says_which_is_faster(
     report = Report(look_around(tmp_path)).with_row("ledger", Result(measures))
     (tmp_path / "results.json").write_bytes(to_json(report))
     filled = filled_readme("<!-- measured -->\nold\n<!-- end -->", tmp_path / "results.json")
-    assert filled.splitlines()[3:-1] == [f"| {headline.workload} | {cells} |"]
+    assert filled.splitlines()[3:-1] == [f"| {headline.workload} | {cells} |".replace("PEER", headline.peer)]
+
+
+def test_the_saved_figures_are_those_of_one_whole_run() -> None:
+    measures = json.loads((ROOT / "benchmarks" / "results.json").read_bytes())["measures"]
+    assert {each["row"] for each in measures} == set(PUBLISHED_ROWS)
+    assert len({each["commit"] for each in measures}) == 1
+    assert set(PUBLISHED_ROWS) <= {row for subject in SUBJECTS for row in subject.rows.split()}
 
 
 def test_the_glossary_has_each_word_once_and_in_order() -> None:

@@ -19,7 +19,6 @@ from tools.reference.pages import GENERATED
 
 ROOT = Path(__file__).parents[1]
 DOCS = ROOT / "docs"
-ON_EARLIER_RELEASES = {"upgrading.md", *(each.name for each in DOCS.glob("releases/*"))}
 COMMAND_LINE = re.compile(r"(?:`|^(?:\$ )?)ropewalk ([^`|;&#\n]+)", re.MULTILINE)
 OF_A_PLUG_IN = "up library"
 KIB, MIB, GIB, DAY_S = 2**10, 2**20, 2**30, 86_400
@@ -59,7 +58,7 @@ LIMITS = [
 @pytest.fixture(scope="module")
 def manual() -> dict[str, str]:
     """The text of each written page about today's product."""
-    paths = [ROOT / "README.md", *(each for each in DOCS.rglob("*.md") if each.name not in ON_EARLIER_RELEASES)]
+    paths = [ROOT / "README.md", *DOCS.rglob("*.md")]
     texts = {str(path.relative_to(ROOT)): path.read_text() for path in paths}
     return {page: text for page, text in texts.items() if not text.startswith(GENERATED)}
 

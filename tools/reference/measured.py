@@ -15,6 +15,8 @@ from tools.reference.public_api import PACKAGE
 
 RESULTS: Final = PACKAGE.parent / "benchmarks" / "results.json"
 
+_PICTURE: Final = "\n![Throughput and latency by batch size](../images/throughput.png)\n"
+
 
 class Figure(NamedTuple):
     """A number in the saved results: a measure's value, or one of its details."""
@@ -156,8 +158,8 @@ def measured_page() -> str:
         f"Machine: {on.processor}, {on.cores} cores, {on.memory_gib:.0f} GiB, {on.filesystem}, Python {on.python}. "
         "The load generator shares these cores. The machine is virtual, and its speed has varied more than twofold "
         "between days, so rely on ratios more than on rates.\n\n"
-        '`make bench BENCH="--only ROW"` prints the method and the figures of one row. `BENCH=--help` lists all rows, '
-        "also those that this page lacks: large transactions (`tpcc`), failover, regions, memory and aging.\n"
+        '`make bench BENCH="--only ROW"` prints the method and the figures of one row. `BENCH=--help` lists all '
+        "rows, also those that this page lacks: large transactions (`tpcc`), failover, regions, memory and aging.\n"
     )
     sections = [_section(each, results.measures) for each in SUBJECTS]
     return "\n".join([begin, *filter(None, sections)])
@@ -169,9 +171,7 @@ def _section(subject: Subject, measures: Sequence[_Measure]) -> str:
         return ""
     lines = [_line(each) for row in rows for each in measures if each.row == row]
     figures = table(("what", "measured", "compared with"), lines)
-    picture = (
-        "\n![Throughput and latency by batch size](../images/throughput.png)\n" if "ledger-sizes" in rows else ""
-    )
+    picture = _PICTURE if "ledger-sizes" in rows else ""
     names = ", ".join(f"`{row}`" for row in rows)
     return f"## {subject.title}\n\n{subject.method}\n\n{figures}{picture}\nRows: {names}.\n"
 
