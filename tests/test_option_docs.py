@@ -1,80 +1,94 @@
-"""Each option of an app has one section in the reference, and an entry in its docstring for an editor's hover."""
+"""Each option of an app has its rules in one docstring, from which the reference is written."""
 
 import ast
 import inspect
 import re
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
-from ropewalk import App, Flow
+from tools.reference.options import HOMES, MARKED, entries_of, filled_options, options_of
 
 REFERENCE = Path(__file__).parents[1] / "docs" / "reference"
-PAGES = {
-    App: "app.md",
-    App.table: "tables.md",
-    App.command: "commands.md",
-    App.query: "commands.md",
-    App.job: "jobs.md",
-    App.schedule: "schedules.md",
-    App.workflow: "workflows.md",
-    App.subscribe: "events.md",
-    App.wsgi: "django.md",
-    Flow.do: "workflows.md",
-}
-"""The page that has a heading for each of a function's options, or links to that heading."""
 
-NOT_FOR_NEW_CODE = {App: {"edition"}, App.table: {"renamed", "dropped", "upgrade"}}
-"""Options that have no effect, or only finish a migration. The upgrade steps describe them."""
-
-for_each_function = pytest.mark.parametrize("function", PAGES, ids=lambda function: function.__qualname__)
+for_each_function = pytest.mark.parametrize("name", HOMES)
 
 
-def options_of(function: Callable[..., object]) -> list[str]:
+@for_each_function
+def test_a_docstring_has_an_entry_for_each_parameter_and_no_other(name: str) -> None:
+    function = HOMES[name].function
     parameters = inspect.signature(function).parameters.values()
-    options = [each.name for each in parameters if each.kind is each.KEYWORD_ONLY]
-    return [each for each in options if each not in NOT_FOR_NEW_CODE.get(function, ())]
-
-
-def sections_of(option: str, page: str) -> list[str]:
-    """Return the sections under an option's heading on a page, or else on the pages that it links to for that."""
-    section = re.compile(rf"^#+ `{option}`\n\n(.*?)(?=^##|\Z)", re.MULTILINE | re.DOTALL)
-    text = (REFERENCE / page).read_text()
-    if own := section.findall(text):
-        return own
-    linked = set(re.findall(rf"\[`{option}`\]\(([\w-]+\.md)#{option}\)", text))
-    return [each for other in linked for each in section.findall((REFERENCE / other).read_text())]
-
-
-def keywords_in_examples(section: str) -> set[str | None]:
-    examples = re.findall(r"^```py[^\n]*\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)
-    return {node.arg for each in examples for node in ast.walk(ast.parse(each)) if isinstance(node, ast.keyword)}
+    expected = [each.name for each in parameters if each.name != "self" and each.kind != each.POSITIONAL_ONLY]
+    assert [each.name for each in entries_of(function)] == expected
 
 
 @for_each_function
-def test_each_option_has_one_section_with_its_default_and_an_example(function: Callable[..., object]) -> None:
-    assert options_of(function)
+def test_each_example_is_a_call_of_its_function_that_uses_its_option(name: str) -> None:
+    function = HOMES[name].function
     for option in options_of(function):
-        sections = sections_of(option, PAGES[function])
-        assert len(sections) == 1, f"{PAGES[function]} needs one heading `{option}`, or a link to one"
-        assert sections[0].startswith("Default: "), option
-        assert option in keywords_in_examples(sections[0])
+        if option.has_heading:
+            calls = [each for each in ast.walk(ast.parse(option.example.lstrip("@"))) if isinstance(each, ast.Call)]
+            [call] = [each for each in calls if ast.unparse(each.func).lower() == name.lower()]
+            keywords = dict.fromkeys(each.arg for each in call.keywords)
+            assert option.name in keywords
+            inspect.signature(function).bind(*([] if name == "App" else ["self"]), *call.args, **keywords)
 
 
 @for_each_function
-def test_a_section_begins_with_the_default_of_the_signature(function: Callable[..., object]) -> None:
-    parameters = inspect.signature(function).parameters
+def test_a_stated_default_begins_with_that_of_the_signature(name: str) -> None:
+    function = HOMES[name].function
     for option in options_of(function):
-        default, [section] = parameters[option].default, sections_of(option, PAGES[function])
-        # The function resolves None.
-        if default is not None and (stated := re.match(r"Default: `([^`]+)`", section)):
-            assert ast.literal_eval(stated[1]) == default, option
+        default = inspect.signature(function).parameters[option.name].default
+        if not option.stated_default or default is None:  # The function resolves None.
+            continue
+        if default in ((), ""):
+            assert option.stated_default.startswith("none"), option.name
+        else:
+            assert ast.literal_eval(option.stated_default.split("`")[1]) == default, option.name
 
 
 @for_each_function
-def test_a_docstring_has_an_entry_for_each_parameter_and_no_other(function: Callable[..., object]) -> None:
-    arguments = inspect.getdoc(function).partition("\nArgs:\n")[2]
-    entries = re.findall(r"^    \**(\w+): ", arguments, re.MULTILINE)
-    parameters = inspect.signature(function).parameters.values()
-    assert entries == [each.name for each in parameters if each.name != "self" and each.kind != each.POSITIONAL_ONLY]
+def test_an_entry_has_either_the_rules_or_one_sentence_that_refers_to_them(name: str) -> None:
+    for option in options_of(HOMES[name].function):
+        if not option.has_heading:
+            assert ". " not in option.effect, option.name
+            assert not any([option.stated_default, option.example, option.exceptions]), option.name
+        if option.rules_at:
+            [home] = [each for each in options_of(HOMES[option.rules_at].function) if each.name == option.name]
+            assert home.has_heading, option.name
+
+
+@for_each_function
+def test_a_docstring_has_no_markup_that_an_editor_shows_as_it_is(name: str) -> None:
+    assert not re.search(r"\]\(|^ *\|", inspect.getdoc(HOMES[name].function), re.MULTILINE)
+
+
+def test_each_function_has_its_marker_on_its_own_page_and_on_no_other() -> None:
+    marked = [
+        (name, page.name) for page in REFERENCE.parent.rglob("*.md") for name in MARKED.findall(page.read_text())
+    ]
+    assert sorted(marked) == sorted((name, home.page) for name, home in HOMES.items() if home.page != "app.md")
+
+
+@for_each_function
+def test_an_option_has_one_heading_on_its_page(name: str) -> None:
+    function, page = HOMES[name]
+    headings = re.findall(r"^#+ `(\w+)`$", filled_options((REFERENCE / page).read_text()), re.MULTILINE)
+    assert [each.name for each in options_of(function) if each.has_heading and headings.count(each.name) != 1] == []
+
+
+def test_the_options_in_the_written_pages_are_fresh() -> None:
+    stale = [page.name for page in REFERENCE.glob("*.md") if filled_options(page.read_text()) != page.read_text()]
+    assert stale == [], "run `make reference`"
+
+
+def test_a_marker_is_filled_with_default_effect_example_and_exceptions() -> None:
+    page = filled_options("Before.\n<!-- options App.job -->\nOutdated.\n<!-- end -->\nAfter.\n")
+    assert re.search(
+        r"### `priority`\n\nDefault: `0`\.\n\nLets .*\n\n```py\n@app.job\(priority=10\)\n```\n\n- ", page
+    )
+    assert "- [`needs`](commands.md#needs) names " in page
+    assert page.startswith("Before.\n")
+    assert page.endswith("<!-- end -->\nAfter.\n")
+    assert "Outdated" not in page
+    assert filled_options(page) == page

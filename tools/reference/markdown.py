@@ -3,6 +3,8 @@
 Checked by: tests/test_docs.py
 """
 
+import inspect
+import re
 from collections.abc import Iterable, Sequence
 
 
@@ -28,3 +30,11 @@ def number(value: object) -> str:
 def one_line(text: str) -> str:
     """The text without its line breaks."""
     return " ".join(text.split())
+
+
+def prose(described: object, *, has_summary: bool = True) -> str:
+    """Return the paragraphs of a docstring that are for users: those before `Args:`, `Promise:` or `Checked by:`."""
+    text = re.split(r"\n(?:Args|Promise|Checked by):", inspect.getdoc(described) or "")[0].strip()
+    if not has_summary:
+        text = text.partition("\n\n")[2]
+    return f"{text}\n" if text else ""

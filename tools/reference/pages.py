@@ -46,6 +46,7 @@ from tools.reference.fhir import fhir_page
 from tools.reference.inline_figures import write_figures
 from tools.reference.markdown import number, one_line, table
 from tools.reference.measured import RESULTS, headlines, measured_page
+from tools.reference.options import app_page, write_options
 from tools.reference.public_api import PACKAGE, exporting_modules
 from tools.reference.rest import CONVENTIONS, Schema, rest_page, with_listed_types
 from tools.reference.scale_out import capacity_tables, costs_in
@@ -120,6 +121,7 @@ def main(folder: Path) -> None:
     folder.mkdir(parents=True, exist_ok=True)
     for name, text in pages().items():
         (folder / name).write_text(text)
+    write_options(folder)
     root = folder.resolve().parents[1]
     readme = root / "README.md"
     readme.write_text(filled_readme(readme.read_text(), RESULTS))
@@ -353,6 +355,7 @@ _SYSTEMS: Final[dict[str, tuple[str, Callable[[], Service]]]] = {
 """Each system's guide, and a function that returns its service."""
 
 _PAGES: Final[dict[str, Callable[[], str]]] = {
+    "app.md": app_page,
     "command-line.md": command_line_page,
     "configuration.md": configuration_page,
     "fhir.md": fhir_page,

@@ -201,16 +201,49 @@ class Flow:
             function: An async function, a job or a workflow. A job runs in its queue, with its own tries and limits.
                 A workflow runs as a child. An app can also pass a command, a query, or a plain `def`, which runs in a
                 thread.
-            *args: The function's arguments.
-            key: Tells apart several steps of one function. Parallel steps need it. Without it, the steps that one
-                task repeats are numbered: `poll`, `poll#2`.
-            undo: Reverses the step if the run is compensated. It gets the same arguments.
-            tries: The number of attempts. By default a step tries for about eight hours in an app, and 10 times in a
-                `Service`. The attempts of a job, an internal command or a child workflow don't follow this or
-                `pause_s`.
-            pause_s: The pause after the first failure. It doubles up to a minute, or up to ten minutes if the step
-                tries for eight hours. An attempt that raises RetryAfter names its own.
-            after_archive: Delays each attempt of the step and its undo until the archive can restore the journal.
+            *args: The function's arguments. Pass one here if its parameter has the name of an option.
+            key: Tells apart several steps of one function. With `key="tea"`, the journal names a step `pack/tea`.
+                Parallel steps of one function need a key, and so do two lambdas.
+                Default: none. The journal then numbers the steps that one task repeats: `poll`, `poll#2`, `poll#3`.
+                Example: `await asyncio.gather(*(flow.do(pack, item, key=item) for item in items))`
+                - If you add a step to a workflow that has unfinished runs, give it a key. Otherwise it may take the
+                  place of a later step of the same function in their journals.
+                - A run gets stuck if it uses the same function with the same key twice.
+                - A run also gets stuck if it repeats a step without a key although the first call may have taken
+                  effect, as in a loop that catches the step's failure. Raise `tries` instead, or pass a key if a
+                  second effect is harmless.
+            undo: Names a function, job or command that reverses the step if the run is compensated. It gets the
+                step's arguments. Inside it, `this_step().result` is the step's result, `this_step().undoes` is the
+                step's idempotency key, and `this_step().key` is its own.
+                Default: none, so the step's effect stays. That holds for a completed child workflow too.
+                Example: `await flow.do(charge, order, undo=refund)`
+                - The undo is also called if the step's outcome is unknown, so it must handle the case that there is
+                  nothing to undo. `this_step().result` is then `None`: ask your provider whether it has seen the key
+                  in `this_step().undoes`.
+                - A step that raises `Refuse` at its first attempt is not undone, and neither is a command that
+                  refuses.
+                - The run gets stuck if an undo uses up its tries or is refused.
+                - If the undo is a job, define the step's function at the top level of a module, so that the job can
+                  decode its result.
+                - You can add an undo without a new `version`. If you remove one, or a migration changes its
+                  arguments, a run that needs it gets stuck until `ropewalk workflow retry --accept`. To skip an undo
+                  in all runs, replace its body with `pass`.
+            tries: Sets the number of attempts of the step, and of its undo. They are counted across restarts. After
+                the step's last one, the workflow's `on_failure` decides what happens.
+                Default: as many as fit into about eight hours. It is 10 in a `Service`, and in a run whose schedule
+                lacks `overlap="allow"`.
+                Example: `await flow.do(print_label, order, tries=3)`
+                - `tries` and `pause_s` don't apply to the attempts of a job, an internal command or a child workflow.
+                  A job has its own. If you set them only for an internal command, the run gets stuck.
+                - A step uses up all its tries at once if it doesn't catch the refusal of a call, or if its result
+                  can't be recorded.
+            pause_s: Sets the pause after the first failed attempt of the step or its undo, in seconds. The pause then
+                doubles up to a minute, or up to ten minutes if the step tries for eight hours. During a long pause,
+                the run occupies no worker.
+                Example: `await flow.do(poll_carrier, order, tries=20, pause_s=5)`
+                - An attempt that raises `RetryAfter` names its own pause.
+            after_archive: Delays each attempt of the step and its undo until the archive has the run's journal. See
+                `App.job`.
             **kwargs: The function's keyword arguments.
         """
         outlasts_outages = tries is None and self._asks.outlasts_outages
