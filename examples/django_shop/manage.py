@@ -1,4 +1,4 @@
-"""A Django shop that adopts Ropewalk in stages: see docs/tutorials/beside-django.md."""
+"""A Django shop that adopts Ropewalk in stages: see docs/reference/postgresql.md."""
 
 import os
 

@@ -93,7 +93,8 @@ def test_the_glue_of_all_stages_is_at_most_fifteen_lines():
 
 
 def test_the_tutorial_quotes_the_example():
-    text = (ROOT / "docs/tutorials/beside-django.md").read_text()
+    page = (ROOT / "docs/reference/postgresql.md").read_text()
+    text = page.partition("\n## Adopt Ropewalk beside Django\n")[2].partition("\n## ")[0]
     source = "".join(each.read_text() for each in EXAMPLE.rglob("*.py"))
     quoted = re.findall(r"^```py\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
     assert quoted

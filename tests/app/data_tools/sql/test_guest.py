@@ -191,7 +191,7 @@ def test_the_options_of_other_drivers_are_named_without_the_password():
 
 
 def test_the_documented_filter_for_alembic_hides_exactly_the_mirrors_tables(billing, postgresql):
-    exec(re.search("def include_object.*\n.*", (ROOT / "docs/reference/sql.md").read_text())[0], names := {})
+    exec(re.search("def include_object.*\n.*", (ROOT / "docs/reference/data.md").read_text())[0], names := {})
     postgresql("CREATE TABLE ours (id int)")
     billing.mirror(postgresql)
     url, schema = postgresql.url.replace("postgresql", "postgresql+psycopg", 1), sqlalchemy.MetaData()
