@@ -51,9 +51,8 @@ def test_the_wheel_serves_its_own_copy_of_swagger_ui_with_the_licence(built: Pat
 
 def test_the_release_has_the_same_version_everywhere() -> None:
     version = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
-    released = re.findall(r"^- \[(\d.+)\]\((docs/releases/.+)\)$", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)
-    newest, page = released[0]
-    assert newest == version
-    assert (ROOT / page).read_text().startswith(f"# Ropewalk {version}\n")
-    assert {ROOT / page for _, page in released} == set((ROOT / "docs" / "releases").glob("*.md"))
+    sections = re.findall(r"^## (.+)$", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)
+    # The next release's section comes before the version is raised.
+    assert version in sections[:2]
+    assert sections == sorted(set(sections), key=lambda each: [*map(int, each.split("."))], reverse=True)
     assert f"\nversion: {version}\n" in (ROOT / "deploy" / "helm" / "Chart.yaml").read_text()

@@ -89,8 +89,8 @@ def test_generated_rows_are_read_as_their_release_read_them(run, release, seed):
 
 
 def test_the_upgrade_page_finds_and_mends_what_0_4_0_rewrote(run):
-    page, names = (ROOT / "docs/releases/0.5.md").read_text(), {"box": BOX}
-    exec(re.search(r"```python mend.py\n(.*?)```", page, re.DOTALL)[1], names)
+    page, names = (ROOT / "CHANGELOG.md").read_text(), {"box": BOX}
+    exec(re.search(r"```py\n(def mend\(.*?)```", page, re.DOTALL)[1], names)
 
     def mend(diagnosis: str | None = None, state: str | None = None):
         fields = {"diagnosis": diagnosis, "state": state}

@@ -1,6 +1,6 @@
 """Measurement of simulated gossip: crash detection time, false alarms and traffic.
 
-    python -m ropewalk.testing.gossip          the table of docs/concepts/gossip.md
+    python -m ropewalk.testing.gossip          prints a table for 1,000 members
 
 All members know each other at the start. At first none crashes, so any member declared dead is a false alarm, except
 slow members, which do not respond for seconds. Then members crash one after another. Detections and false alarms are
