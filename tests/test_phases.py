@@ -107,7 +107,7 @@ def write_files(root, files):
         ("tests/core/test_long.py", ["tests/core/test_long.py::"]),
         ("tests/core/stored/sample.txt", ["tests/core/test_log.py::", "tests/core/test_long.py::"]),
         ("tests/waiting.py", []),
-        ("docs/guides/jobs.md", [f"{PAGE_TEST}[docs/guides/jobs.md]"]),
+        ("docs/book/jobs.md", [f"{PAGE_TEST}[docs/book/jobs.md]"]),
         ("Makefile", []),
     ],
 )

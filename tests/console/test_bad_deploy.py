@@ -1,6 +1,6 @@
-"""The tutorial's bad deploy in a real browser: see it, find its line, roll back, and retry.
+"""The book's bad deploy in a real browser: see it, find its line, roll back, and retry.
 
-With REWRITE=1 it also draws the tutorial's pictures, if they are out of date.
+With REWRITE=1 it also draws the chapter's pictures, if they are out of date.
 """
 
 import os
@@ -17,7 +17,7 @@ from tests.systems.logistics.map.browser import opened
 from tests.test_docs import FENCE
 from tests.waiting import until_sync
 
-BLOCKS = [body for _, _, body in FENCE.findall((ROOT / "docs/tutorials/a-bad-deploy.md").read_text())]
+BLOCKS = [body for _, _, body in FENCE.findall((ROOT / "docs/book/migrations.md").read_text())]
 GOOD, HELD_UP = range(1, 46), range(46, 61)
 
 

@@ -20,7 +20,7 @@ CONTINUE = """    if left:
 
 
 def continuation_edits(random):
-    """Return the edits of the guide's code."""
+    """Return the edits of the book's code."""
     return [
         ("\nasync def post(", random.choice(["", "\n@app.job"]) + REMIND),
         ("flow: Flow, id: str", f'flow: Flow, id: str, left: int = {random.randint(1, 3)}, after: str = ""'),

@@ -1,4 +1,4 @@
-"""A seed's orders in the app of the guide "Charge a card once", checked against the books of a provider.
+"""A seed's orders in the app of the book's "Charge a card once", checked against the books of a provider.
 
 A real node with an archive runs in virtual time. Customers place, approve, cancel and repeat orders, while requests
 time out, steps have bugs, versions are deployed and rolled back, and the node is killed or loses its disk.
@@ -7,7 +7,7 @@ At no time may an order be paid twice, or be shipped and unpaid. One that is los
 When all is quiet, each is paid once and shipped, or fully refunded, or visibly stuck. Then an operator ends the stuck
 runs, and some orders are placed once more, and must ship.
 
-Even seeds run the guide's code as it is. In odd ones steps have fewer tries, and some are jobs.
+Even seeds run the book's code as it is. In odd ones steps have fewer tries, and some are jobs.
 A call inside a step may also be refused after its effect, and a run that is listed as retrying counts as visibly
 stuck. In three of seven seeds, runs continue as new.
 """
@@ -34,7 +34,7 @@ from tests.effects.continuations import continuation_edits, repeated_reminders
 from tests.effects.machines import Machine, pause
 from tests.effects.provider import Provider
 
-GUIDE = Path(__file__).parents[2] / "docs/guides/charge-once.md"
+CHAPTER = Path(__file__).parents[2] / "docs/book/workflows.md"
 ENDS, CALLS = ("stops", "kills", "kills", "lost disks", "lost disks"), 12
 UNDER_WAY = State.RUNNING, State.COMPENSATING
 LARGE_VALUES = (
@@ -72,8 +72,8 @@ def place(""",
 
 
 def sources(edits):
-    """Return the guide's two versions of its app."""
-    first, diff = re.findall(r"^```(?:python shop\.py|diff)\n(.*?)^```", GUIDE.read_text(), re.DOTALL | re.MULTILINE)
+    """Return the book's two versions of its app."""
+    first, diff = re.findall(r"^```(?:python|diff) shop\.py\n(.*?)^```", CHAPTER.read_text(), re.DOTALL | re.MULTILINE)
     old, new = ("\n".join(line[1:] for line in diff.splitlines() if line[0] != other) for other in "+-")
     assert old in first
     versions = {1: first, 2: first.replace(old, new)}
