@@ -11,7 +11,7 @@ import pytest
 from examples import first_service
 from tests import patient_httpx as httpx
 
-GUIDE = Path(__file__).parents[1] / "docs" / "guides" / "service-deployment.md"
+GUIDE = Path(__file__).parents[1] / "docs" / "services" / "services.md"
 
 
 def test_a_service_runs_inside_fastapi(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,4 +1,4 @@
-# Alerts for the job `ropewalk` of Prometheus. What to do for each: docs/guides/runbook.md
+# Alerts for the job `ropewalk` of Prometheus. What to do for each: docs/operations/runbook.md
 #
 # A node that stops leading a partition keeps its last figures. So figures of partitions count on their leader alone.
 groups:

@@ -13,8 +13,8 @@ from ropewalk.access.token_claims import holder_of
 from ropewalk.http import Problem
 from ropewalk.net.security.access_folder import OidcSettings
 
-GUIDE = (Path(__file__).parents[2] / "docs/guides/openid-connect.md").read_text()
-SETTINGS = {name: tomllib.loads(text)["oidc"] for name, text in re.findall(r"(?s)### (\w+).*?```toml(.*?)```", GUIDE)}
+GUIDE = (Path(__file__).parents[2] / "docs/operations/security.md").read_text()
+SETTINGS = {name: tomllib.loads(text)["oidc"] for name, text in re.findall(r"(?s)#### (\w+).*?```toml(.*?)```", GUIDE)}
 TOKENS = {
     "Keycloak": {
         "aud": ["ropewalk", "account"],

@@ -10,7 +10,7 @@ its session.
 
 Promise:    the block that holds a claim is cancelled, and raises SessionLost, once the session is known to be lost or
             has gone unconfirmed for its time to live. A block that ended before then counts as done.
-Not given:  that no code of the block runs after that: see docs/guides/locks.md.
+Not given:  that no code of the block runs after that: see docs/services/coordination.md.
 Checked by: tests/coordination/locks/test_client.py, test_outages.py
 """
 
