@@ -42,7 +42,7 @@ The URL of the storage: `sqlite:FOLDER`, `postgresql://HOST/DATABASE`, `nats://H
 app.open("sqlite:/var/lib/shop/data")
 ```
 
-The page [Engine URLs](engines.md) has all rules of this option, and the options within each URL.
+[Engine URLs](../operations/clusters.md#engine-urls) has the options within each URL.
 
 ### `together`
 
@@ -62,7 +62,7 @@ app.open(engine, together=[mail])
 - To check a deploy, check each app, and name the others: `ropewalk schema check shop:app --together mail:app`.
 
 On the command line, list all apps: `ropewalk serve shop:app mail:app`. Each then has its name as [a path
-prefix](deployment.md#several-apps-on-one-port).
+prefix](../operations/deployment.md#several-apps-on-one-port).
 """
 
 _ARGUMENT_ROWS: Final = (
@@ -107,7 +107,7 @@ def _server_flags() -> str:
     names = ", ".join(_code(each.opts[0]) for each in flags if each.opts[0] not in listed)
     return (
         "## Only on the command line\n\nAn embedded app leaves its listener and its processes to your web server. So "
-        f"these flags of [`ropewalk serve`](command-line.md) have no keyword: {names}. "
+        f"these flags of `ropewalk serve` have no keyword: {names}. "
         "The keywords `host` and `port` open a port for operators only.\n"
     )
 

@@ -22,7 +22,7 @@ formats, codes that FHIR itself defines, ids, and the HTML of narrative. The ans
 OperationOutcome that names each wrong element, as in `Patient.name[0].given[1]`, or line and column of broken JSON.
 
 Not checked: profiles, invariants, codes of terminologies such as SNOMED CT, and whether references lead anywhere.
-A plain write warns of modifier extensions and other [ignored elements](clinical.md#ignored-elements).
+A plain write warns of modifier extensions and other [ignored elements](../systems/clinical.md#ignored-elements).
 
 ## How to search
 
