@@ -150,7 +150,7 @@ prove-cluster: compile  ## two hours of faults on real nodes: make prove-cluster
 bench: compile  ## measure: a table, a JSON file and a picture
 	$(BIN)/python -m benchmarks $(BENCH)
 
-reference: .venv/ready  ## write the generated pages in docs/reference, and the README's figures
+reference: .venv/ready  ## write the generated pages, the options in the written ones, and the figures
 	$(BIN)/python -m tools.reference.pages docs/reference
 
 docs: reference  ## build the manual as a site in build/site; a broken link is an error

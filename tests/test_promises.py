@@ -1,6 +1,7 @@
 """What a docstring says is checked by something is; what a user can meet is in the reference."""
 
 import ast
+import importlib
 import re
 import tomllib
 from collections.abc import Iterator
@@ -13,7 +14,8 @@ from ropewalk import errors
 from ropewalk.cli.main import main
 from ropewalk.cli_toolkit.groups import Group
 from tests.changes import CHECKED_BY, named_in
-from tools.reference.pages import is_for_users, limits_of
+from tools.reference.pages import is_for_users, limits_of, site_pages
+from tools.reference.public_api import listed_names, public_packages
 
 ROOT = Path(__file__).parents[1]
 MODULES = sorted((ROOT / "ropewalk").rglob("*.py"))
@@ -83,17 +85,35 @@ def commands(command: click.Command, name: str) -> Iterator[tuple[str, click.Com
 
 
 def test_every_command_and_every_option_is_in_the_reference() -> None:
-    page = reference("command-line.md")
+    page = site_pages()["command-line.md"]
     for name, command in commands(main, "ropewalk"):
         assert f"## {name}\n" in page
         options = [option for each in command.params for option in each.opts if isinstance(each, click.Option)]
         assert [option for option in options if f"`{option}" not in page] == []
 
 
-def test_every_dependency_has_a_decision() -> None:
+def test_every_risk_and_every_constant_ignored_element_is_in_the_reference() -> None:
+    source = "".join(path.read_text() for path in MODULES)
+    risks = re.findall(r'\bRisk\(\s+"(\w+)"', source)
+    elements = re.findall(r'(?:\bIgnoredElement\("[^"]+", |\b_(?:ucp|shopify|epcis)\()"([^"]+)"', source)
+    assert len(risks) > 5
+    assert len(elements) > 15
+    assert [each for each in risks if f"`{each}`" not in reference("check.md")] == []
+    assert [each for each in elements if each not in reference("ignored-elements.md")] == []
+
+
+def test_the_api_reference_lists_the_names_that_users_see_and_those_in_their_signatures() -> None:
+    listed = listed_names()
+    assert {"App", "Flow", "Service"} <= listed["ropewalk"]
+    assert "Table" in listed["ropewalk.app"]
+    exported = sum(len(importlib.import_module(package).__all__) for package in public_packages())
+    assert sum(map(len, listed.values())) < exported * 2 / 3
+
+
+def test_every_dependency_has_a_reason() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     required = [*project["dependencies"], *project["optional-dependencies"]["dev"]]
     names = [re.split(r"[<>=\[; ]", requirement)[0].removesuffix("-api") for requirement in required]
-    decisions = "\n".join(page.read_text().lower() for page in (ROOT / "docs" / "decisions").glob("*.md"))
+    reasons = (ROOT / "docs" / "design.md").read_text().lower()
     kinds = {name.split("-")[0] if name.startswith("opentelemetry") else name for name in names}
-    assert [name for name in sorted(kinds) if name not in decisions] == []
+    assert [name for name in sorted(kinds) if name not in reasons] == []

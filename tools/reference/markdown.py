@@ -3,9 +3,12 @@
 Checked by: tests/test_docs.py
 """
 
+import ast
 import inspect
 import re
 from collections.abc import Iterable, Sequence
+from itertools import pairwise
+from types import ModuleType
 
 
 def table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
@@ -32,9 +35,24 @@ def one_line(text: str) -> str:
     return " ".join(text.split())
 
 
-def prose(described: object, *, has_summary: bool = True) -> str:
+def prose(described: object) -> str:
     """Return the paragraphs of a docstring that are for users: those before `Args:`, `Promise:` or `Checked by:`."""
-    text = re.split(r"\n(?:Args|Promise|Checked by):", inspect.getdoc(described) or "")[0].strip()
-    if not has_summary:
-        text = text.partition("\n\n")[2]
-    return f"{text}\n" if text else ""
+    return re.split(r"\n(?:Args|Promise|Checked by):", inspect.getdoc(described) or "")[0].strip() + "\n"
+
+
+def details(described: object) -> str:
+    """Return `prose` without its first paragraph."""
+    return prose(described).partition("\n\n")[2]
+
+
+def constant_docs(module: ModuleType) -> dict[str, str]:
+    """Return the docstring of each of a module's constants that has one, by the constant's name."""
+    docs = {}
+    for node, following in pairwise(ast.parse(inspect.getsource(module)).body):
+        match node, following:
+            case (
+                ast.AnnAssign(target=ast.Name(id=name)) | ast.Assign(targets=[ast.Name(id=name)]),
+                ast.Expr(value=ast.Constant(value=str(text))),
+            ):
+                docs[name] = text.strip()
+    return docs

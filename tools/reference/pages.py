@@ -1,7 +1,7 @@
 """Generates the reference pages from the code: `python -m tools.reference.pages docs/reference`.
 
 Each page has a function that returns its text. The figures, here and in the README, are the saved results of the
-benchmarks.
+benchmarks. `site_pages` are only in the built site, since they repeat `--help`, `/docs` and modules' docstrings.
 
 Checked by: tests/test_docs.py, test_promises.py
 """
@@ -40,9 +40,11 @@ from ropewalk.systems.payments.ledger import layout
 from ropewalk.systems.payments.ledger.statuses import AccountStatus, TransferStatus
 from ropewalk.systems.payments.routes.cards import card_operations
 from ropewalk.systems.payments.service import payments
+from tools.reference.check import check_page
 from tools.reference.command_line import command_line_page
 from tools.reference.configuration import configuration_page
 from tools.reference.fhir import fhir_page
+from tools.reference.ignored_elements import ignored_elements_page
 from tools.reference.inline_figures import write_figures
 from tools.reference.markdown import number, one_line, table
 from tools.reference.measured import RESULTS, headlines, measured_page
@@ -50,9 +52,13 @@ from tools.reference.options import app_page, write_options
 from tools.reference.public_api import PACKAGE, exporting_modules
 from tools.reference.rest import CONVENTIONS, Schema, rest_page, with_listed_types
 from tools.reference.scale_out import capacity_tables, costs_in
+from tools.reference.system_tables import system_tables_page
 
 GENERATED: Final = "<!-- Written by `make reference`. -->\n"
 TABLE: Final = re.compile(r"(<!-- measured -->\n).*?(<!-- end -->)", re.DOTALL)
+
+_DOCS: Final = "../../docs"
+"""The manual's folder, as seen from the `site_pages`."""
 
 _MET_BY_USERS: Final = re.compile(r"^[A-Z].*(_MAX|_MIN)(_|$)|KEPT|TIMEOUT|LEASE")
 _INTERNAL: Final = frozenset(
@@ -92,9 +98,13 @@ class Limit(NamedTuple):
 
 
 def pages() -> dict[str, str]:
-    """Every page by its file name."""
-    written = {name: write() for name, write in _PAGES.items()} | _rest_pages()
-    return {name: f"{GENERATED}\n{text}" for name, text in written.items()}
+    """Return each generated page of docs/reference by its file name."""
+    return {name: f"{GENERATED}\n{write()}" for name, write in _PAGES.items()}
+
+
+def site_pages() -> dict[str, str]:
+    """Return the pages that only the site has, by their file names. Their folder is two levels below the root."""
+    return {"command-line.md": command_line_page(), **_rest_pages(), "promises.md": _promises()}
 
 
 def limits_of(path: Path) -> list[Limit]:
@@ -142,9 +152,7 @@ def write_costs(page: Path) -> None:
 def _errors() -> str:
     kinds = [kind for kind in vars(errors).values() if inspect.isclass(kind) and issubclass(kind, Exception)]
     rows = [(f"`{kind.__name__}`", one_line(inspect.getdoc(kind) or "")) for kind in kinds]
-    begin = (
-        "# Errors\n\n[What a reply promises](../concepts/what-a-reply-promises.md) says what to do about each.\n\n"
-    )
+    begin = "# Errors\n\n[The chapter on commands](../book/commands.md#handle-errors) says what to do about each.\n\n"
     return begin + table(("error", "meaning"), rows)
 
 
@@ -169,7 +177,7 @@ def _limits() -> str:
 
 
 def _console_rules() -> str:
-    told = "The first page of [the console](../guides/console.md) lists what these rules find."
+    told = "The first page of [the console](../operations/runbook.md#the-console) lists what these rules find."
     begin = f"# What needs a person\n\n{told}\n\n"
     return begin + table(("rule", "applies"), [(rule.name, rule.applies) for rule in RULES])
 
@@ -194,15 +202,20 @@ def _rest_pages() -> dict[str, str]:
         "example is named `counters` and has one command, `Add`. Your own service shows its API at "
         "`/docs`.\n\nErrors are problem documents (RFC 9457, `application/problem+json`):\n"
     )
-    about = {"webhooks": "Only services [with webhooks](../guides/webhooks.md) have these.", "cards": _ABOUT_CARDS}
-    about["jobs"] = "Only apps and services with [jobs](../guides/jobs.md), workflows or saga tasks have these."
+    about = {
+        "webhooks": f"Only services [with webhooks]({_DOCS}/reference/events.md#webhooks) have these.",
+        "cards": _ABOUT_CARDS,
+    }
+    about["jobs"] = (
+        f"Only apps and services with [jobs]({_DOCS}/reference/jobs.md), workflows or saga tasks have these."
+    )
     counters = _counters()
     page = f"{begin}\n```text\n{_errors_over_http()}\n```\n\n{CONVENTIONS}\n{rest_page(counters, about=about)}"
     written, earlier = {"rest.md": page}, {"rest.md": with_listed_types(counters, page)}
     for system, (guide, made) in _SYSTEMS.items():
         begin = (
             f"# REST API of {system}\n\nThe HTTP API of `ropewalk up {system}`, in addition to that of [every "
-            f"service](rest.md), and with its [conventions](rest.md#conventions). [A guide](../guides/{guide}.md) "
+            f"service](rest.md), and with its [conventions](rest.md#conventions). [A guide]({_DOCS}/{guide}.md) "
             "shows how to use it.\n"
         )
         name, document = f"{system}-rest.md", document_of(made())
@@ -345,22 +358,21 @@ def _time(reason: ReturnReason) -> str:
 
 
 _SYSTEMS: Final[dict[str, tuple[str, Callable[[], Service]]]] = {
-    "coordination": ("locks", lambda: coordination),
-    "payments": ("payments", _payments_with_cards),
-    "commerce": ("commerce", lambda: commerce),
-    "clinical": ("patient-records", lambda: at_site(clinical, "site1")),
-    "logistics": ("tracking-shipments", lambda: logistics),
-    "media": ("streaming-video", lambda: media_with(Store(Path("blobs")))),
+    "coordination": ("services/coordination", lambda: coordination),
+    "payments": ("systems/payments", _payments_with_cards),
+    "commerce": ("systems/commerce", lambda: commerce),
+    "clinical": ("systems/clinical", lambda: at_site(clinical, "site1")),
+    "logistics": ("systems/logistics", lambda: logistics),
+    "media": ("systems/media", lambda: media_with(Store(Path("blobs")))),
 }
 """Each system's guide, and a function that returns its service."""
 
 _PAGES: Final[dict[str, Callable[[], str]]] = {
     "app.md": app_page,
-    "command-line.md": command_line_page,
+    "check.md": check_page,
     "configuration.md": configuration_page,
     "fhir.md": fhir_page,
     "errors.md": _errors,
-    "promises.md": _promises,
     "limits.md": _limits,
     "console-rules.md": _console_rules,
     "metrics.md": _metrics,
@@ -368,6 +380,8 @@ _PAGES: Final[dict[str, Callable[[], str]]] = {
     "ledger-rows.md": _ledger_layout,
     "ach-problems.md": _ach_problems,
     "ach-reasons.md": _ach_reasons,
+    "system-tables.md": system_tables_page,
+    "ignored-elements.md": ignored_elements_page,
     "measured.md": measured_page,
 }
 

@@ -1,6 +1,6 @@
 """The reference of an HTTP API, as Markdown, from its OpenAPI document.
 
-Checked by: tests/test_docs.py, test_promises.py
+Checked by: tests/test_promises.py
 """
 
 from collections import Counter
@@ -42,9 +42,9 @@ _REPEATED_MIN: Final = 3
 
 CONVENTIONS: Final = (
     "## Conventions\n\nA route's line has its request and response types, JSON unless it says otherwise. In "
-    "parentheses follow the [permission](../guides/access-control.md) that it needs, *key* if it takes an "
-    "`Idempotency-Key`, and *level* if it takes a read level and a token. A type's fields are strings unless it says "
-    "otherwise. `?` marks a field that may be absent, and `=` its default.\n\n"
+    "parentheses follow the [permission](../../docs/operations/security.md#roles-and-permissions) that it needs, "
+    "*key* if it takes an `Idempotency-Key`, and *level* if it takes a read level and a token. A type's fields are "
+    "strings unless it says otherwise. `?` marks a field that may be absent, and `=` its default.\n\n"
     + "".join(f"- `{name}`: {description}\n" for name, description in _COMMON.items())
 )
 
@@ -88,13 +88,6 @@ def rest_page(
     for name, page in homes.items():
         text = text.replace(f"](#{_anchor(name)})", f"]({page}#{_anchor(name)})")
     return text
-
-
-def rest_pages(
-    document: Schema, *, about: Mapping[str, str] | None = None, beyond: tuple[Schema, str] | None = None
-) -> str:
-    """Return `rest_page` with at most one earlier page, given as its document and file name."""
-    return rest_page(document, about=about, earlier={beyond[1]: beyond[0]} if beyond else None)
 
 
 def _operations(document: Schema) -> Iterator[tuple[str, Schema]]:

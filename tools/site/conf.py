@@ -8,7 +8,7 @@ html_title = f"Ropewalk {release}"
 
 extensions = ["myst_parser", "sphinx.ext.autodoc", "tools.site.extension"]
 root_doc = "README"
-include_patterns = ["*.md", "docs/**.md", "build/api/*.rst"]
+include_patterns = ["*.md", "docs/**.md", "build/reference/*.md", "build/api/*.rst"]
 exclude_patterns = [".*"]
 
 myst_heading_anchors = 4

@@ -1,7 +1,8 @@
 """A Sphinx extension that adds what the Markdown pages leave out, so that they stay readable without the site.
 
 navigation       from the headings and links of docs/index.md
-Python API       a page for each public package, from its `__all__`, in three parts by audience
+generated pages  the command line, the REST APIs and the modules' promises
+Python API       a page for each public package, with the names that users need, in three parts by audience
 links to code    a file is offered for download; a folder's name stays as text
 file names       the name after a code block's language becomes its caption
 """
@@ -19,14 +20,21 @@ from sphinx.pycode import ModuleAnalyzer
 
 from ropewalk.core.lsm.store_reader import StoreReader
 from ropewalk.exports import export_sources
-from tools.reference.public_api import PUBLIC_MODULES, public_packages
+from tools.reference.pages import site_pages
+from tools.reference.public_api import PUBLIC_MODULES, listed_names, public_packages
 
 _INDEX: Final = Path("docs/index.md")
+_GENERATED: Final = Path("build/reference")
 _API: Final = Path("build/api")
 _LINK: Final = re.compile(r"\[([^\]]+)\]\(([^)\s#]+)(?:#[^)]*)?\)")
 _NAMED_FENCE: Final = re.compile(r"^```(\w+) (\S+)$", re.MULTILINE)
 _ARGUMENT: Final = re.compile(r"^    (\S+): ")
 _REDIRECT: Final = '<!doctype html><meta http-equiv="refresh" content="0; url=README.html"><title>Ropewalk</title>\n'
+
+_API_INTRODUCTION: Final = """\
+These pages list the names that the manual and the examples show, and those that their signatures need. You can import
+a package's other names too, but they are a toolkit for Ropewalk's own systems, and may change in any release.
+"""
 
 _TOP: Final = "ropewalk"
 _TOP_FOR_APPS: Final = frozenset(
@@ -49,6 +57,7 @@ _SERVICE_PACKAGES: Final = frozenset(
 
 def setup(app: Sphinx) -> dict[str, bool]:
     """Register the extension with Sphinx."""
+    app.connect("builder-inited", _write_generated_pages)
     app.connect("builder-inited", _write_api_pages)
     app.connect("source-read", _adapt_page)
     app.connect("autodoc-process-docstring", _adapt_docstring)
@@ -75,20 +84,22 @@ def _navigation(root: Path) -> Iterator[str]:
         pages = [page for page in dict.fromkeys(targets) if page.endswith(".md") and page not in listed]
         listed.update(pages)
         yield _toctree(caption, pages)
-    rest = sorted(path.relative_to(root).as_posix() for path in (root / "docs/decisions").glob("*.md"))
-    yield _toctree("Design decisions", [page for page in rest if page not in listed])
-    for part, names in _api_parts().items():
+    generated = sorted(path.stem for path in (root / _GENERATED).glob("*.md"))
+    generated.sort(key=lambda name: (name == "promises", name.endswith("-rest")))
+    yield _toctree("Commands, routes and modules", [f"{_GENERATED}/{name}" for name in generated])
+    for part, names in _api_parts(root).items():
         yield _toctree(f"Python API: {part}", [f"{_API}/{name}" for name in names])
 
 
-def _api_parts() -> dict[str, list[str]]:
+def _api_parts(root: Path) -> dict[str, list[str]]:
     """Return the names of the API's pages by audience."""
-    others = [name for name in [*public_packages(), *PUBLIC_MODULES] if name not in _APP_PAGES]
+    written = sorted(path.stem for path in (root / _API).glob(f"{_TOP}.*.rst"))
+    others = [name for name in written if name not in _APP_PAGES]
     services = [name for name in others if name.split(".")[1] in _SERVICE_PACKAGES]
     return {
-        "apps": [*_APP_PAGES],
+        "apps": ["index", _TOP, *(name for name in _APP_PAGES if name in written)],
         "services": [_TOP_FOR_SERVICES, *services],
-        "toolkit for systems": [name for name in others if name not in services],
+        "systems": [name for name in others if name not in services],
     }
 
 
@@ -97,19 +108,27 @@ def _toctree(caption: str, pages: list[str]) -> str:
     return f"\n```{{toctree}}\n:hidden:\n{options}\n" + "".join(f"{page}\n" for page in pages) + "```\n"
 
 
+def _write_generated_pages(app: Sphinx) -> None:
+    _write_folder(Path(app.srcdir) / _GENERATED, site_pages())
+
+
 def _write_api_pages(app: Sphinx) -> None:
-    folder = Path(app.srcdir) / _API
-    folder.mkdir(parents=True, exist_ok=True)
     described: dict[int, str] = {}
-    pages: dict[str, str] = {}
-    for name, init in public_packages().items():
-        exports = set(importlib.import_module(name).__all__)
+    pages = {"index.rst": _title("About the Python API") + _API_INTRODUCTION}
+    packages = public_packages()
+    for name, exports in sorted(listed_names().items()):
+        init = packages[name]
         if name == _TOP:
             heading = f"{_title('ropewalk (services)')}.. currentmodule:: {name}\n"
             pages[f"{_TOP_FOR_SERVICES}.rst"] = heading + _entries(name, init, exports - _TOP_FOR_APPS, described)
             exports &= _TOP_FOR_APPS
         pages[f"{name}.rst"] = _heading(name) + _entries(name, init, exports, described)
     pages |= {f"{name}.rst": _module_page(name) for name in PUBLIC_MODULES}
+    _write_folder(Path(app.srcdir) / _API, pages)
+
+
+def _write_folder(folder: Path, pages: dict[str, str]) -> None:
+    folder.mkdir(parents=True, exist_ok=True)
     for stale in [path for path in folder.iterdir() if path.name not in pages]:
         stale.unlink()
     for name, text in pages.items():
@@ -187,11 +206,19 @@ def _adapt_docstring(*arguments: Any) -> None:
         if is_block:
             adapted += [*([] if is_in_block else ["::", ""]), *(f"    {line}" for line in paragraph), ""]
         elif paragraph[0] == "Args:":
-            adapted += [*(_ARGUMENT.sub(r":param \1: ", _escaped(line)) for line in paragraph[1:]), ""]
+            adapted += [*_parameters(paragraph[1:]), ""]
         else:
             adapted += [*map(_escaped, paragraph), ""]
         is_in_block = bool(is_block)
     lines[:] = adapted
+
+
+def _parameters(lines: list[str]) -> Iterator[str]:
+    """Yield the entries under `Args:` as fields. A default, an example and each exception begin a paragraph."""
+    for line in lines:
+        if line.startswith(("        Default: ", "        Example: ", "        - ")):
+            yield ""
+        yield _ARGUMENT.sub(r":param \1: ", _escaped(line))
 
 
 def _escaped(line: str) -> str:

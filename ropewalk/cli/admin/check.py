@@ -33,6 +33,9 @@ def check(client: CommandClient, *, ignored: Sequence[str], as_json: bool) -> No
     It examines every node's engine, access control, archive and liveness timeout, and the declarations of its apps.
     Each finding has an id, its danger and its remedy. Under access control, it needs the role admin.
 
+    It exits with 69 if no service answers, 75 if the service can't answer now, and 77 if the credential is refused.
+    Separate job workers and edge nodes are not checked.
+
     For failures that are happening now, use `ropewalk status --check`.
     """
     report = _report(client)

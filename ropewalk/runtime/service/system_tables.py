@@ -4,11 +4,15 @@
         book: str
         due: date
 
-    def loans(snapshot: SystemSnapshot) -> Iterator[Loan]: ...
+    def loans(snapshot: SystemSnapshot) -> Iterator[Loan]:
+        for state in snapshot.states("library"):
+            for _, loan in items_with_prefix(state, "loan/"):
+                yield Loan(loan.book, loan.due)
 
     TABLES = SystemTables([library], [SystemTable("loans", Loan, key=["book"], reads=["library"], rows=loans)])
 
-The functions run in the command's process, on machines that are loaded from the nodes' snapshots.
+A plug-in names its tables with `System(tables="library.tables:TABLES")`. The functions run in the command's process,
+on machines that are loaded from the nodes' snapshots.
 
 Checked by: tests/app/data_tools/sql/test_system_mirror.py
 """

@@ -1,6 +1,7 @@
 """The SQL tables of commerce: variants, stock, orders, their lines and their taxes.
 
-Amounts are integers in the currency's minor unit, as in the API.
+Amounts are integers in the currency's minor unit, as in the API: 1800 with 2 `decimals` is 18.00. `--app payments`
+selects the shop's own ledger, which has the tables of payments.
 
 Checked by: tests/systems/test_sql.py
 """
@@ -33,6 +34,8 @@ from ropewalk.systems.commerce.stock.state import key_of_item, name_in, successo
 
 
 class _Variant(NamedTuple):
+    """A variant of a product in the catalogue."""
+
     sku: str
     product: str
     title: str
@@ -47,6 +50,13 @@ class _Variant(NamedTuple):
 
 
 class _Stock(NamedTuple):
+    """The stock of a variant.
+
+    - `on_hand` is `received - sold + returned + adjusted`.
+    - A checkout takes its stock before it becomes an order, so `sold` may be ahead of the orders' lines by the
+      checkouts in progress.
+    """
+
     sku: str
     on_hand: int
     reserved: int
@@ -60,6 +70,12 @@ class _Stock(NamedTuple):
 
 
 class _Order(NamedTuple):
+    """An order. It stays when it is refunded.
+
+    - Revenue is `total - refunded`. Both include any tax.
+    - `discount` is negative.
+    """
+
     id: str
     placed_at: datetime | None
     status: str
@@ -81,6 +97,12 @@ class _Order(NamedTuple):
 
 
 class _OrderLine(NamedTuple):
+    """A line of an order.
+
+    - `quantity` is what remains of `ordered` after refunds.
+    - `discount` and `tax` are for all that was ordered, without shipping.
+    """
+
     order_id: str
     line: int
     sku: str
@@ -95,6 +117,14 @@ class _OrderLine(NamedTuple):
 
 
 class _OrderTax(NamedTuple):
+    """One tax on one line of a sale or a refund.
+
+    - In `line`, 0 is shipping, and a negative number is a line's share of shipping: -2 is the share of line 2.
+    - In `refund`, 0 is the sale itself. A refund's rows have negative amounts, so `sum(tax)` is what you have
+      collected.
+    - `net` is the taxed amount. If a line has several taxes, each of their rows repeats that amount.
+    """
+
     order_id: str
     refund: int
     line: int

@@ -1,6 +1,7 @@
 """The SQL tables of logistics: shipments, their items and arrivals, and visits to geofences.
 
-Each table reads one stage, since stages may run on different nodes.
+Each table reads one stage, and a node has the tables of the stages that it runs. Stages follow each other, so an
+acknowledged fix may not have its visit or arrival yet.
 
 Checked by: tests/systems/test_sql.py
 """
@@ -31,6 +32,8 @@ _SHIPMENT_PREFIX: Final = key_of_shipment("")
 
 
 class _Shipment(NamedTuple):
+    """A shipment, in the stage `shipments`."""
+
     id: str
     device: str
     stop: int | None
@@ -43,6 +46,8 @@ class _Shipment(NamedTuple):
 
 
 class _ShipmentItem(NamedTuple):
+    """An item of a shipment with its status, in the stage `shipments`."""
+
     shipment_id: str
     epc: str
     status: str | None
@@ -50,12 +55,20 @@ class _ShipmentItem(NamedTuple):
 
 
 class _Arrival(NamedTuple):
+    """A shipment that has arrived, in the stage `arrivals`."""
+
     shipment_id: str
     device: str
     arrived_at: datetime
 
 
 class _Visit(NamedTuple):
+    """A device's visit to a geofence, in the stage `places`.
+
+    - The table has only what the system retains: the newest 1,000 visits of each device, and of each geofence.
+    - `left_at` is NULL while the device is inside.
+    """
+
     device: str
     geofence: str
     entered_at: datetime

@@ -73,6 +73,12 @@ from ropewalk.systems.media.store import Store
 LOG = logging.getLogger("ropewalk")
 
 _LEFT_OUT = IgnoredElement("HLS", "A tag of a media playlist", "Players don't get it.")
+"""A playlist keeps all its tags, except those of low-latency HLS in a media playlist. The response names them in
+`left_out`, with each key of a further format.
+
+Without a warning, the service sets `#EXT-X-VERSION` itself. It drops `#EXT-X-ALLOW-CACHE`, comments, unknown
+attributes of keys and initialization sections, and the query of a relative URI.
+"""
 
 PATH = "/{title}/{path:path}"
 

@@ -1,6 +1,7 @@
 """The SQL tables of payments: accounts, transfers and ACH entries.
 
-Ids have 128 bits, and are decimal text as in the API. Amounts are integers in the ledger's smallest unit.
+Ids have 128 bits, and are decimal text as in the API. Amounts are integers in the ledger's smallest unit. No table
+has the number of an issued card: a card's transfers have its token, a keyed hash, in `user_data_128`.
 
 Promise:    each transfer is listed once, in the shard of its debit account. No column has a card message's number.
 Checked by: tests/systems/test_sql.py
@@ -40,6 +41,15 @@ _MOVES: Final = {int(move): move.name.lower() for move in Move}
 
 
 class _Account(NamedTuple):
+    """An account of the ledger, with its balances.
+
+    - `purpose` is `deposit`, `settlement`, `clearing`, `suspense`, `cards` or `shard`. It is NULL for an account that
+      you created in the ledger.
+    - An account with the purpose `shard` stands for the accounts of another shard. Leave those out of a sum of
+      turnover.
+    - `routing` is its bank's routing number. `number` and `name` are a deposit's account number and holder.
+    """
+
     id: str
     ledger: int
     code: int
@@ -60,6 +70,17 @@ class _Account(NamedTuple):
 
 
 class _Transfer(NamedTuple):
+    """A transfer of the ledger. Its row never changes.
+
+    - `kind` is `plain`, `pending`, `post` or `void`. `amount_posted` is the amount of a `plain` or `post` transfer,
+      and otherwise 0.
+    - A pending transfer is resolved by the row that has its id as `pending_id`. It expires after `timeout_s`, or
+      never if that is 0. Its expiry adds no row.
+    - `purpose` says why payments made it, such as `settlement` or `card_movement`. It is NULL for your own transfers.
+    - A transfer between shards is listed in the shard of its debit account, as a `pending` row with your id and then
+      a `post` row. For an instant after that, the credit account may still have the amount in `credits_pending`.
+    """
+
     id: str
     debit_account_id: str
     credit_account_id: str
@@ -81,6 +102,15 @@ class _Transfer(NamedTuple):
 
 
 class _AchEntry(NamedTuple):
+    """An entry of an ACH file, as `ropewalk payments ach entries` shows it.
+
+    - `file` is the file's number, and `entry` is the entry's `row` in the API.
+    - `odfi` and `rdfi` are the routing numbers of the sending and the receiving bank.
+    - `account`, `individual_id` and `name` are the receiver's.
+    - `submitted_at` is when the file was accepted, and `due_at` when the entry is due to settle. `settled_on` and
+      `answered_on` are the banking days of its settlement and its return.
+    """
+
     file: int
     entry: int
     trace: str

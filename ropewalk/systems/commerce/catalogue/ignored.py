@@ -1,5 +1,14 @@
 """The cells of Shopify's product CSV that would change a price or a sale, but that the shop only stores.
 
+A product import stores every column, and an export returns them all. For each ignored column, the import's result has
+one line in `warnings`, about the first cell that asks for something. `Included / MARKET` does so if it is `FALSE`,
+and `Fulfillment service` unless it is `manual` or `gift_card`. A dry run returns those warnings too, but adds no
+notice or log line.
+
+Weights, dimensions, unit prices, costs, markets' compare-at prices, the product category, metafields, and the columns
+for search engines and Google Shopping have no effect, and no warning. A stocktake ignores `Incoming`, `Bin name`,
+`HS Code` and `COO`.
+
 Checked by: tests/systems/commerce/catalogue/test_csv_routes.py
 """
 

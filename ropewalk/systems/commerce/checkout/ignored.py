@@ -1,5 +1,14 @@
 """The members of a checkout request that the shop doesn't act on. The checkout shows what applies instead.
 
+When an agent creates or updates a checkout, an ignored member gets a warning in the checkout's `messages`. Its code
+is `ignored`, or `eligibility_not_accepted`. A currency, a price or a list of lines gets one only if it differs from
+the shop's.
+
+Without a warning, the shop ignores the other hints in `context`, `signals`, `attribution`, an instrument's `display`,
+and the members that the protocol reserves for the shop, such as titles and totals. It stores the buyer's `consent`
+for you to act on, and saves addresses regardless. An update keeps the members that it omits, although the protocol
+calls it a full replacement. Pickup and a second fulfillment method are refused.
+
 Checked by: tests/systems/commerce/checkout/test_ignored.py
 """
 

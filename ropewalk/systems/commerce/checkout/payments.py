@@ -40,6 +40,14 @@ HANDLER: Final = "mock_payment_handler"
 SECRET: Final = "SIMULATION_SECRET"
 """The environment variable that enables simulated payments, and holds the secret for test-only routes."""
 
+_SIMULATED_PAYMENTS: Final = Risk(
+    "simulated_payments",
+    "The shop accepts simulated payments.",
+    "Anybody can order without paying.",
+    f"Start without {SECRET}, and name your own handler in ROPEWALK_PAYMENT_HANDLER.",
+)
+"""Only commerce has this check."""
+
 SLOW_S: Final = 2.0
 
 BUYERS: Final = 1
@@ -134,12 +142,7 @@ def secret() -> str:
 def payment_risks() -> Iterator[Risk]:
     """Yield the finding of `ropewalk check` if payments are simulated."""
     if secret():
-        yield Risk(
-            "simulated_payments",
-            "The shop accepts simulated payments.",
-            "Anybody can order without paying.",
-            f"Start without {SECRET}, and name your own handler in ROPEWALK_PAYMENT_HANDLER.",
-        )
+        yield _SIMULATED_PAYMENTS
 
 
 def handlers() -> tuple[str, ...]:

@@ -1,5 +1,14 @@
 """The members of a payment or of a change of an order that the shop can't honour. They are refused before any effect.
 
+When a checkout is completed, or an order is changed with `PUT /orders/ID`, these members are refused with status 422
+and the code `unsupported`. The message says what to do instead.
+
+- `ap2`, since the shop offers no mandates
+- the paying instrument's `billing_address`, if it has other rates than the taxed address
+- changed `line_items`, `totals` or `fulfillment.expectations`
+- a new event that names an unknown line
+- a new, completed adjustment that names unsent units, or that has an amount and is not a `refund`
+
 Checked by: tests/systems/commerce/checkout/test_ignored.py
 """
 

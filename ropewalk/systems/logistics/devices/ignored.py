@@ -1,5 +1,15 @@
 """The elements of devices' reports that change their meaning, but that are neither stored nor acted on.
 
+The elements of OsmAnd are also reported in the `attributes` of a position that Traccar forwards. Battery, motion,
+activity, odometer and custom attributes are dropped without a warning. `hdop` and `hacc` don't count as an accuracy.
+
+Other messages of OwnTracks, such as `lwt`, `card` and `status`, are dropped without a warning. So are a location's
+members other than `lat`, `lon`, `tst`, `vel`, `cog`, `alt`, `acc`, `t`, `topic` and `tid`. A ping counts as a fix at
+its `tst`.
+
+An MQTT subscriber can't answer a device, so only the operator is told. The message's topic names the device, whatever
+the payload says. Its retain flag and its properties are ignored.
+
 Checked by: tests/systems/logistics/devices/test_routes.py, test_mqtt.py
 """
 

@@ -1,5 +1,12 @@
 """The elements of an EPCIS document that are not stored, or that an item's status doesn't reflect.
 
+Events are stored whole, and queries return them with a new `recordTime`. The end of an item is the step
+`decommissioning`, `DELETE` in an `ObjectEvent`, or a transformation's `inputEPCList`.
+
+Owners, business transactions, sensor data, `ilmd` and extensions are stored, and change no status. An error
+declaration's `correctiveEventIDs` are not followed: capture those events too. The rest of a document's header is
+dropped without a warning.
+
 Checked by: tests/systems/logistics/shipments/test_capture.py
 """
 
