@@ -1,7 +1,7 @@
 # Makes compose.yaml run a system, as in `ropewalk up SYSTEM OPTIONS`:
 #     export COMPOSE_FILE=deploy/compose.yaml:deploy/compose.system.yaml SYSTEM=payments
 #     OPTIONS="--cards-port=8583 --cards-key=/etc/ropewalk/secrets/card.key" docker compose up --build
-# docs/reference/containers.md lists the variables.
+# "Compose" in docs/operations/deployment.md lists the variables.
 
 # Each system has its own volumes.
 name: ropewalk-${SYSTEM:?Set SYSTEM to payments, clinical, commerce, logistics or media}

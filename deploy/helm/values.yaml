@@ -5,7 +5,7 @@ image: seats
 service: first_service:seats
 
 # A system to run in place of `service`: payments, clinical, commerce, logistics or media. Every image has them.
-# See docs/reference/containers.md.
+# See "Kubernetes" in docs/operations/deployment.md.
 system: ""
 
 # Options of `ropewalk up SYSTEM` or `ropewalk serve`, without their dashes. true is a flag, and a list repeats the option:

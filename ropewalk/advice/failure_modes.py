@@ -144,5 +144,5 @@ NOT_YET: Final[Mapping[str, str]] = {
 
 NOT_MANAGED: Final = (
     "No provider offers Ropewalk as a service. Run it on a hosting platform with a managed PostgreSQL, as the "
-    'chapter "Deploy on a hosting platform" shows (docs/guides/hosting-platforms.md).'
+    'section "Hosting platforms" shows (docs/operations/deployment.md).'
 )

@@ -21,7 +21,7 @@ from tests.http.tenants_app import app, pad, report
 from tests.http.test_budgets import SERVE, served
 from tests.waiting import pause_thread, until_sync
 
-GUIDE = (Path(__file__).parents[2] / "docs/guides/reverse-proxies.md").read_text()
+GUIDE = (Path(__file__).parents[2] / "docs/operations/deployment.md").read_text()
 
 
 def from_guide(start, port):

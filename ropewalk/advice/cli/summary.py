@@ -80,9 +80,7 @@ def _paragraphs(workload: Workload, advice: Advice) -> Iterator[tuple[int, list[
     if advice.hosting == "managed":
         yield (
             6,
-            _labelled(
-                "Hosting", "Managed. For an app on a managed PostgreSQL, see docs/guides/hosting-platforms.md."
-            ),
+            _labelled("Hosting", "Managed. For an app on a managed PostgreSQL, see docs/operations/deployment.md."),
         )
     for other in advice.others:
         if other.rule in ("E1", "E4"):

@@ -30,7 +30,7 @@ def test_the_summary_fits_one_screen_and_keeps_what_matters_most(stated: dict[st
 
 
 def test_advice_for_a_managed_database_names_the_chapter_on_hosting_platforms() -> None:
-    chapter = "docs/guides/hosting-platforms.md"
+    chapter = "docs/operations/deployment.md"
     assert (ROOT / chapter).exists()
     for people, is_named in (0, True), (10, False):
         stated = {"operations": [{"name": "book"}], "database_people": people, "peak_over_mean": 1}
