@@ -19,8 +19,8 @@ _INTRODUCTION: Final = """\
 # Tables of the systems
 
 [`ropewalk sql` and mirrors](../systems/systems.md#sql-reports) have these tables for a system. Times are in UTC, and
-a private column exists only with `--private`. PostgreSQL has all amounts exactly. SQLite has those below 2^63 exactly,
-and `ropewalk sql` [restores the digits](data.md#columns) of larger ones.
+a private column exists only with `--private`. PostgreSQL has all amounts exactly. SQLite has those below 2^63
+exactly, and `ropewalk sql` [restores the digits](data.md#columns) of larger ones.
 """
 
 _REFRESHES: Final = """\
