@@ -428,13 +428,13 @@ def test_the_readme_shows_the_first_app_whole() -> None:
 def test_the_guide_shows_the_library_whole_and_it_is_under_150_lines() -> None:
     source = (ROOT / "examples" / "library.py").read_text()
     assert source.count("\n") < 150
-    assert source in (ROOT / "docs" / "guides" / "building-a-system.md").read_text()
+    assert source in (ROOT / "docs" / "services" / "services.md").read_text()
 
 
 def test_the_tutorial_shows_the_reports_of_two_sites_whole_and_they_are_under_forty_lines() -> None:
     source = (ROOT / "examples" / "field_reports.py").read_text()
     assert source.count("\n") < 40
-    assert source in (ROOT / "docs" / "tutorials" / "two-sites.md").read_text()
+    assert source in (ROOT / "docs" / "services" / "sites.md").read_text()
 
 
 @pytest.mark.parametrize(
