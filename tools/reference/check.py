@@ -29,7 +29,7 @@ def check_page() -> str:
         "A node also reports `copy` if it [serves a copy](configuration.md#copy), and `held` if its data is "
         "[held](../operations/backups.md#held-data).\n",
         "## Add a check to your service\n",
-        f"Import `RISKS`, `Risk` and `extend` from `ropewalk.runtime`. {constant_docs(risks)['RISKS']}\n",
+        f"{constant_docs(risks)['RISKS']}\n",
     ]
     return "\n".join(parts)
 

@@ -70,7 +70,9 @@ def listed_names() -> dict[str, set[str]]:
 def _shown_names() -> set[_Name]:
     """Return the names in the manual and the examples. One that a sentence has without its package has none here."""
     root = PACKAGE.parent
-    manual = "\n".join(path.read_text() for path in [root / "README.md", *(root / "docs").rglob("*.md")])
+    # The page of limits names constants that a user meets, but doesn't import.
+    pages = [root / "README.md", *(path for path in (root / "docs").rglob("*.md") if path.name != "limits.md")]
+    manual = "\n".join(path.read_text() for path in pages)
     text = "\n".join([manual, *(path.read_text() for path in (root / "examples").rglob("*.py"))])
     imported = {(package, name) for package, names in _IMPORT.findall(text) for name in re.findall(r"\w+", names)}
     return imported | set(_DOTTED.findall(text)) | {("", name) for name in _MENTION.findall(manual)}

@@ -48,8 +48,7 @@ _TYPES: Final = {str: "text", int: "integer", bool: "boolean", datetime: "time",
 def system_tables_page() -> str:
     """Return the text of the page."""
     own = (
-        "## Tables of your own system\n\nImport these names from `ropewalk.runtime`, and `items_with_prefix` from "
-        f"`ropewalk.core`.\n\n{details(system_tables)}\n"
+        f"## Tables of your own system\n\n{details(system_tables)}\n"
         f"`SystemTable` takes these arguments:\n\n{details(SystemTable)}"
     )
     systems = [_system("Payments", payments), _system("Commerce", commerce), _system("Logistics", logistics)]

@@ -51,6 +51,8 @@ class Risks(msgspec.Struct, frozen=True):
 RISKS: Final = ExtensionKey[Callable[[], Iterable[Risk]]]("ropewalk.risks", default=tuple)
 """`RISKS` gives a service a function that returns its own risks. Each node calls it at every `ropewalk check`:
 
+    from ropewalk.runtime import RISKS, Risk, extend
+
     def risks():
         if os.environ.get("BANK_URL", "").endswith("/sandbox"):
             yield Risk("bank_sandbox", "The bank is its sandbox.", "No money moves.", "Correct BANK_URL.")

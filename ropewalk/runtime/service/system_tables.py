@@ -1,5 +1,8 @@
 """The read-only tables that a system declares for `ropewalk sql` and `ropewalk mirror`.
 
+    from ropewalk.core import items_with_prefix
+    from ropewalk.runtime import SystemSnapshot, SystemTable, SystemTables
+
     class Loan(NamedTuple):
         book: str
         due: date
