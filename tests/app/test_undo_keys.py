@@ -6,7 +6,7 @@ from examples.first_service import seats
 from ropewalk import App, Flow, Refuse, open_node, this_step
 from ropewalk.coordination.workflows import activation, client, with_workflows
 from ropewalk.storage.local.memory import MemoryEngine
-from ropewalk.testing.virtual_time import run_virtual
+from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.runtime.partition.test_leader import seconds_pass
 
 
@@ -43,11 +43,16 @@ def test_an_app_s_undo_has_its_own_key_in_new_runs(is_old, monkeypatch):
     assert (step == undo, undo == retry) == (is_old, True)
 
 
-@pytest.mark.parametrize(("options", "key"), [({}, "o/charge"), ({"undo_keys": True}, "o/undo:charge")])
-def test_a_service_can_ask_for_undo_keys(options, key):
+@pytest.mark.parametrize(("is_old", "key"), [(False, "o/undo:charge"), (True, "o/charge")])
+def test_a_service_s_undo_has_its_own_key_in_new_runs(is_old, key, monkeypatch):
     async def main():
-        async with open_node(with_workflows(seats, order, **options), MemoryEngine(), check=False) as node:
-            await client.start(node, "order", 0, id_="o")
+        service = with_workflows(seats, order)
+        async with open_node(service, MemoryEngine(), clock_ns=virtual_loop().now_ns, check=False) as node:
+            if is_old:
+                monkeypatch.setattr(activation, "UNDO_KEYS", b"")
+            await client.start(node, "order", 30, id_="o")
+            await seconds_pass(10)
+            monkeypatch.undo()
             await seconds_pass(60)
 
     keys = []

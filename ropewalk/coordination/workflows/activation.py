@@ -250,7 +250,6 @@ class _Run:
 
         The run is handed back only once its other steps have ended, since the next worker would repeat those.
         """
-        self._keys_mark = UNDO_KEYS if workflow.undo_keys else b""
         self._entries: dict[int, Entry] = {}
         self._incarnation: int | None = None
         self._next = 1
@@ -635,7 +634,7 @@ class _Run:
                 if what.after_archive:
                     # In an outage the step doesn't begin, so a cancellation has nothing to undo.
                     await self._until_archived(ask, only_probes=True)
-                await self._noted(What.BEGUN, ask.name, value=self._keys_mark, digest=ask.digest)
+                await self._noted(What.BEGUN, ask.name, value=UNDO_KEYS, digest=ask.digest)
             end = await self._tried(what.function, ask, what, is_new=is_new)
         except WorkflowUsageError as error:
             self._misfit = self._misfit or str(error)
@@ -690,7 +689,7 @@ class _Run:
         """Return the outcome of a direct attempt, or None if it has failed."""
         if what.undo is not None:
             ask.has_begun_directly = True
-            await self._noted(What.BEGUN, ask.name, value=self._keys_mark, digest=ask.digest, why=BEGUN_DIRECTLY)
+            await self._noted(What.BEGUN, ask.name, value=UNDO_KEYS, digest=ask.digest, why=BEGUN_DIRECTLY)
             if ask.is_cancelled or not self._may_try():
                 return None if self._replay.misfit else (What.REFUSED, b"", self._why_not_begun())
         try:
@@ -1017,7 +1016,7 @@ class _Run:
 
     async def _undo(self, why: str) -> None:
         if not self._is_turned_back:
-            await self._noted(What.COMPENSATING, value=self._keys_mark, why=why)
+            await self._noted(What.COMPENSATING, value=UNDO_KEYS, why=why)
         await self._until_steps_end()
         for ask in list(self._replay.to_undo()):
             what = ask.what

@@ -79,7 +79,7 @@ _GOES_ON: Final = (
 
 
 UNDO_KEYS: Final = JSON + b'{"undo_keys":true}'
-"""The value of BEGUN and COMPENSATING entries under `Workflow.undo_keys`.
+"""The value of BEGUN and COMPENSATING entries. Earlier releases could leave it empty.
 
 Undos have their own keys only if all such entries of a run have it. So no deploy changes a key that was sent.
 """
@@ -89,8 +89,7 @@ class Workflow(msgspec.Struct, frozen=True):
     """A workflow definition: its name, its async function, and its input type.
 
     `encode_refusal` returns JSON that is stored with a refusal, or empty bytes. `decode_refusal` restores the error.
-    With `undo_keys`, an undo has another idempotency key than its step. `differences` names the fields in which two
-    values differ, as in `Replay.varying_fields`.
+    `differences` names the fields in which two values differ, as in `Replay.varying_fields`.
 
     Only an app's workflow has `terms`. It continues the runs from the version `oldest` up to that of its terms. If it
     `sticks`, a step that uses up its tries makes the run stuck.
@@ -101,7 +100,6 @@ class Workflow(msgspec.Struct, frozen=True):
     input: Any
     encode_refusal: Callable[[Rejected], bytes] = lambda _: b""
     decode_refusal: Callable[[bytes], Rejected] | None = None
-    undo_keys: bool = False
     differences: Callable[[Any, Any], set[str]] = lambda *_: set()
     terms: RunTerms | None = None
     oldest: int = 1

@@ -117,7 +117,6 @@ def with_workflows(
     needs: Permission | None = None,
     schedules: Sequence[Schedule] = (),
     wrap: Callable[[Handler], Handler] = lambda handler: handler,
-    undo_keys: bool = False,
 ) -> Service:
     """Return the service with workflows, and routes under /workflows.
 
@@ -125,9 +124,6 @@ def with_workflows(
     its id can't start another. `partitions` is the workflows' partition count, by default the service's. After
     splitting the service, pass the original count. `schedules` start runs: see `workflow_schedule`. `wrap` decorates
     the handler of the workflows' jobs, for example to set context variables for the steps.
-
-    With `undo_keys`, an undo has its own `this_step().key`. Otherwise it has its step's, and a provider that
-    deduplicates by that key drops it.
 
     Under access control, `needs` is the permission to start a run. It defaults to `write`, or to the
     service's `needs` if that closes all its commands to clients.
@@ -142,8 +138,6 @@ def with_workflows(
     workflows: dict[str, Workflow] = {}
     for function in functions:
         workflow = workflow_of(function)
-        if undo_keys:
-            workflow = msgspec.structs.replace(workflow, undo_keys=True)
         if workflows.setdefault(workflow.name, workflow) is not workflow:
             raise Rejected(f"Two workflows are named {workflow.name!r}. Rename one of the functions.")
     barrier, count = BEFORE_TIMEOUTS.of(service), partitions or service.partitions

@@ -137,7 +137,7 @@ class _Workflows(SimulatedCluster):
 
     async def refund(self) -> None:
         """Undo a charge."""
-        self._undone.add(this_step().key)
+        self._undone.add(this_step().undoes or "")
 
     async def _ship(self, _: WorkerContext, job: LeasedJob) -> bytes:
         return b"%d" % await self._attempt(job.id)

@@ -69,7 +69,7 @@ def test_the_other_branch_begins_nothing_more_whenever_the_node_dies(function: C
         summary = await wait_workflow(node, "r", deadline_s=600)
         assert (summary.state, summary.why) == (State.COMPENSATED, "refuse: no")
         assert not [each for each in OUTSIDE.calls if each.startswith("second")]
-        assert OUTSIDE.calls[-1] == "undone r/first"
+        assert OUTSIDE.calls[-1] == "undone r/undo:first"
         assert OUTSIDE.count("first r/first") <= 2
 
     async def begin(_: Node) -> None:
@@ -96,7 +96,7 @@ def test_a_branch_that_is_given_up_by_the_function_itself_is_no_reason_to_undo()
         summary = await wait_workflow(node, "r", deadline_s=600)
         assert (summary.state, summary.result) == (State.COMPLETED, "done instead")
         assert OUTSIDE.count("second r/second") in (1, 2)
-        assert not OUTSIDE.count("undone r/first")
+        assert not OUTSIDE.count("undone r/undo:first")
 
     async def begin(_: Node) -> None:
         pass

@@ -166,7 +166,7 @@ def test_an_undo_that_was_added_later_is_called_for_steps_that_had_ended() -> No
         async with shop(booking(free), engine=engine) as node:
             await answer(node, "b", "go on", True)
             assert (await wait_workflow(node, "b")).state is State.COMPENSATED
-        assert OUTSIDE.calls == ["reserve b/reserve", "fail b/fail", "greet b/fail", "free b/reserve"]
+        assert OUTSIDE.calls == ["reserve b/reserve", "fail b/fail", "greet b/undo:fail", "free b/undo:reserve"]
 
     run_virtual(main())
 
@@ -194,7 +194,7 @@ def test_a_run_is_not_compensated_without_an_undo_that_was_removed() -> None:
         async with shop(booking(free), engine=engine) as node:
             await retry(node, "b", who="ada")
             assert (await wait_workflow(node, "b")).state is State.COMPENSATED
-        assert OUTSIDE.calls == ["reserve b/reserve", "free b/reserve"]
+        assert OUTSIDE.calls == ["reserve b/reserve", "free b/undo:reserve"]
 
     run_virtual(main())
 

@@ -184,7 +184,7 @@ def test_a_cancelled_run_refuses_its_waits_and_new_steps_and_is_undone() -> None
         await cancel(node, "r1", who="ada", why="out of stock")
         summary = await wait_workflow(node, "r1")
         assert (summary.state, summary.why) == (State.COMPENSATED, "Cancelled by ada: out of stock")
-        assert OUTSIDE.calls == ["step r1/step", "undo r1/step"]
+        assert OUTSIDE.calls == ["step r1/step", "undo r1/undo:step"]
         with pytest.raises(Rejected, match="can't be changed any more"):
             await cancel(node, "r1", who="ada")
 
@@ -232,7 +232,7 @@ def test_a_step_that_fails_is_called_again_with_the_same_key_after_growing_pause
         summary = await wait_workflow(node, "r1", deadline_s=600)
         assert summary.state is State.COMPENSATED
         assert "Failed 10 times: ConnectionError: the provider does not answer" in summary.why
-        assert OUTSIDE.calls == ["try r1/failing"] * 10 + ["undo r1/failing"], "it may have been done"
+        assert OUTSIDE.calls == ["try r1/failing"] * 10 + ["undo r1/undo:failing"], "it may have been done"
         pauses = [round(later - earlier) for earlier, later in pairwise(times)]
         assert pauses == [1, 2, 4, 8, 16, 32, 60, 60, 60]
 
@@ -281,7 +281,7 @@ def test_a_step_of_a_cancelled_run_is_not_tried_again_but_undone() -> None:
         await cancel(node, "r1", who="ada")
         why = "failing: Cancelled by ada. Failed 2 times: ConnectionError: nobody answers"
         assert (await wait_workflow(node, "r1", deadline_s=1)).why == why
-        assert OUTSIDE.calls == ["try r1/failing"] * 2 + ["undo r1/failing"]
+        assert OUTSIDE.calls == ["try r1/failing"] * 2 + ["undo r1/undo:failing"]
 
     in_virtual_time(story, trying)
 
@@ -303,7 +303,7 @@ def test_a_step_that_was_never_called_is_not_undone() -> None:
         await cancel(node, "r1", who="ada")
         summary = await wait_workflow(node, "r1")
         assert (summary.state, summary.why) == (State.COMPENSATED, "step: Cancelled by ada")
-        assert OUTSIDE.calls == ["slow r1/slow", "undo r1/slow"]
+        assert OUTSIDE.calls == ["slow r1/slow", "undo r1/undo:slow"]
 
     in_virtual_time(story, pausing)
 
@@ -321,7 +321,7 @@ def test_a_step_that_was_under_way_before_a_restart_is_not_called_again_in_a_can
         assert (await wait_workflow(node, "r1")).state is State.STUCK
         await cancel(node, "r1", who="ada")
         assert (await wait_workflow(node, "r1")).state is State.COMPENSATED
-        assert OUTSIDE.calls == ["large r1/large", "undo r1/large"]
+        assert OUTSIDE.calls == ["large r1/large", "undo r1/undo:large"]
 
     in_virtual_time(story, growing)
 
@@ -346,7 +346,7 @@ def test_an_undo_that_fails_makes_the_run_stuck_until_it_is_retried() -> None:
         is_open = True
         await retry(node, "r1", who="ada", why="it is open now")
         assert (await wait_workflow(node, "r1")).state is State.COMPENSATED
-        assert OUTSIDE.calls[2:] == ["close r1/step/2", "close r1/step/2", "undo r1/step"]
+        assert OUTSIDE.calls[2:] == ["close r1/undo:step/2", "close r1/undo:step/2", "undo r1/undo:step"]
 
     in_virtual_time(story, refusing)
 

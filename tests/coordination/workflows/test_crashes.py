@@ -88,10 +88,10 @@ def test_an_order_that_is_refused_leaves_no_charge_without_its_refund_whenever_i
         is_in_doubt = any(each.who == LATER_ATTEMPT for each in (await workflow(node, "o1")).journal)
         assert is_in_doubt or OUTSIDE.counts["pack o1/pack/broken"] == 1
         assert [*dict.fromkeys(undone)] == [
-            "unpack o1/pack/longer than that",
-            *["unpack o1/pack/broken"] * is_in_doubt,
-            "unpack o1/pack/a",
-            "refund o1/charge",
+            "unpack o1/undo:pack/longer than that",
+            *["unpack o1/undo:pack/broken"] * is_in_doubt,
+            "unpack o1/undo:pack/a",
+            "refund o1/undo:charge",
         ]
 
     assert len(die_at_each_record(OUTSIDE, order, begin=nothing, end=work)) > 30

@@ -190,7 +190,7 @@ async def end(world: World, node: Node) -> None:
         due = said[What.BEGUN] - said[What.REFUSED] if summary.state is State.COMPENSATED else set()
         if said[What.UNDONE] != due:
             world.broken.append(f"{id_} is {summary.state}, and has undone {said[What.UNDONE]} instead of {due}")
-        if missing := [step for step in due if not world.count(f"undo {id_}/{step}")]:
+        if missing := [step for step in due if not world.count(f"undo {id_}/undo:{step}")]:
             world.broken.append(f"{id_} says that {missing} are undone, and they are not")
 
 
