@@ -570,16 +570,11 @@ class KeyedMachine(Generic[V, C, Q]):
         """Return the `Failure` for an exception that a command raised. Re-raise fatal errors and interrupts."""
         if isinstance(error, _STOPPING) or not _is_own(error, lambda: self._apply(self._state, entry)):
             raise error
-        self._undo()
+        self._value_store.undo()
         line = "in what `apply` returned" if isinstance(error, InvalidResult) else _line_of(error)
         failure = Failure(step, index, described(error)[:_ERROR_MAX], line, encoded)
         self._errors[failure] = error
         return failure
-
-    def _undo(self) -> None:
-        """Undo the in-place changes of the current command, which a replay will skip."""
-        if self._undo_log is not None:
-            self._undo_log.undo(cast("dict[str, V]", self._state))
 
     def _instead(self, failure: Failure, entry: Entry[C]) -> bytes:
         """Record a failure, and return the reply of the `failed` handler, or empty bytes if there is none.
@@ -602,7 +597,7 @@ class KeyedMachine(Generic[V, C, Q]):
                 failure = msgspec.structs.replace(failure, line=line)
                 self._errors[failure] = cause or error
             if reply is None:
-                self._undo()
+                self._value_store.undo()
         self._failures.append(msgspec.structs.replace(failure, is_answered=reply is not None))
         return b"" if reply is None else reply
 

@@ -10,9 +10,10 @@ from ropewalk import Applied, Service, open_node
 from ropewalk.core import PartitionId, decode_value
 from ropewalk.core.codec import encode_value
 from ropewalk.core.effects import Send
-from ropewalk.core.machine import HOMES_CHECKED, MUTATIONS_UNDONE, NO_ID, Request
+from ropewalk.core.machine import HOMES_CHECKED, MUTATIONS_UNDONE, NO_ID, Batch, Request
 from ropewalk.core.partition import Partition
 from ropewalk.errors import OutcomeUnknown
+from ropewalk.replication.sites.machine import SiteMachine
 from ropewalk.storage.local.memory import MemoryEngine, MemorySegmentStore
 from ropewalk.testing.virtual_time import run_virtual
 from tests.runtime.town import SOURCE, TARGET
@@ -56,6 +57,21 @@ async def after(*items, via="", **options):
 def test_only_the_mutations_of_a_command_that_raises_are_undone(via, failed):
     items = run_virtual(after("first", "unwritten", "bad", "last", "bad", via=via, failed=failed))
     assert items == ["first", "unwritten", "last"]
+
+
+@pytest.mark.parametrize("failed", [None, lambda state, *_: state["a"].clear()])
+def test_a_cached_value_does_not_keep_the_mutation_of_a_command_that_raises(failed):
+    options = {"on_disk": True, "exact": True, "cached": True, "failed": failed}
+    assert run_virtual(after("first", "bad", "last", "bad", **options)) == ["first", "last"]
+
+
+def test_a_site_does_not_keep_the_mutation_of_a_command_that_raises():
+    service = Service.keyed("lists", commands=Append, value=list[str], apply=apply, key=lambda it: it.key)
+    site = {"kind": SiteMachine, "service": "lists", "site": "north", "merge": None}
+    machine = service.machine(MemorySegmentStore(), PartitionId("lists"), **site)
+    requests = [Request(NO_ID, encode_value(Append("a", each))) for each in ("first", "bad", "last", "bad")]
+    machine.apply(Batch(1, 1, requests, rules=machine.kernel_rules_min))
+    assert machine.values["a"] == ["first", "last"]
 
 
 def test_a_value_that_was_large_is_restored_again():

@@ -410,10 +410,14 @@ class CachedTable(InTable[V]):
 
     def forget_all(self) -> None:
         """Remove all values."""
+        self.evict_all()
+        super().forget_all()
+
+    def evict_all(self) -> None:
+        """Drop the decoded values, so that they are read from the store again."""
         self._recent.clear()
         self._older.clear()
         self._pinned.clear()
-        super().forget_all()
 
 
 class LockTrackingState(Mapping[str, V]):

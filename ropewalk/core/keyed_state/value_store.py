@@ -130,6 +130,9 @@ class ValueStore(ABC, Generic[V]):
     def end(self) -> None:
         """End a batch."""
 
+    def undo(self) -> None:
+        """Undo the in-place changes of the current command, which has raised. A replay will skip it."""
+
     def prepare(self, writes: Mapping[str, V | None]) -> list[Write[V]]:
         """Validate and encode a command's writes."""
         if not hasattr(writes, "items") and self.rules >= VALUES_CHECKED:
@@ -340,6 +343,11 @@ class MemoryValues(ValueStore[V]):
             # The next snapshot reports it.
             with suppress(Failed):
                 self._store_dirty(self.store)
+
+    def undo(self) -> None:
+        """Restore the values that the undo log has images of."""
+        if self.undo_log is not None:
+            self.undo_log.undo(self.state)
 
     def prepare(self, writes: Mapping[str, V | None]) -> list[Write[V]]:
         """Prepare ordinary writes in half the time of the general method, which takes all others."""
@@ -571,6 +579,12 @@ class CachedValues(DiskValues[V]):
     def __init__(self, kind: ValueType[V], log_name: str, table: StoredTable) -> None:
         super().__init__(kind, log_name, table)
         self.state = CachedTable(table, kind.decoder)
+        self._may_be_mutated = not kind.is_own_service and not is_immutable(kind.decoder.type)
+
+    def undo(self) -> None:
+        """Empty the cache: the store has only what was written. Tracking the reads would slow down every command."""
+        if self._may_be_mutated:
+            self.state.evict_all()
 
     def prepare(self, writes: Mapping[str, V | None]) -> list[Write[V]]:
         """Encode a command's writes without reading them back, unless unknown fields must be carried over."""
