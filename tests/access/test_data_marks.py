@@ -84,6 +84,17 @@ async def test_a_restore_stays_secured_and_has_the_grants_or_awaits_them(tmp_pat
             assert (await me(site, tokens[1])).status_code == 401
 
 
+async def test_a_restore_remembers_that_tokens_were_limited(tmp_path: Path) -> None:
+    file, url = tmp_path / "backup", f"sqlite:{tmp_path}/restored"
+    async with open_issuer() as issuer:
+        limited = issuer.settings('only_claims.tenant = "org"')
+        async with secured(SERVICE, access_folder(tmp_path / "acc", limited)) as site:
+            file.write_bytes((await site.http.post("/backup", headers=site.admin)).content)
+        await asyncio.to_thread(CliRunner().invoke, restore, [str(file), "--engine", url])
+        async with secured(SERVICE, access_folder(tmp_path / "new", issuer.settings()), open_engine(url)) as site:
+            assert "only_claims.tenant" in (await until(site, issuer.bearer(sub="ada"), 401)).text
+
+
 async def test_an_archive_has_the_keys_and_revocations_from_after_its_base(tmp_path: Path) -> None:
     folder, url = tmp_path / "acc", f"sqlite:{tmp_path}/restored"
     app = App("idle")
