@@ -263,8 +263,8 @@ def test_the_picture_shows_how_the_story_goes() -> None:
     assert [line for line in (*LINES, "All books agree") if line not in drawn] == []
 
 
-def test_the_tutorial_shows_the_example_as_it_is() -> None:
-    shown = re.findall(r"^```py\n(.*?)^```", (ROOT / "docs" / "tutorials" / "one-order.md").read_text(), re.M | re.S)
+def test_the_manual_shows_the_example_as_it_is() -> None:
+    shown = re.findall(r"^```py\n(.*?)^```", (ROOT / "docs" / "systems" / "systems.md").read_text(), re.M | re.S)
     sources = "".join(path.read_text() for path in (ROOT / "examples" / "story").glob("*.py"))
     assert len(shown) == 2
     assert all(each in sources for each in shown)
