@@ -405,3 +405,33 @@ def test_an_edit_by_an_admin_is_a_change(kind):
 def test_a_wrong_declaration_is_refused(derived, text):
     with pytest.raises(AppUsageError, match=text):
         App("carts").table(class_of("struct", "Cart", CART), derived=derived)
+
+
+@pytest.mark.parametrize("mode", ["before", "wrap"])
+@pytest.mark.parametrize(
+    ("by_name", "key", "copy"),
+    [
+        (False, "eMail", dict),
+        (False, "e_mail", deepcopy),
+        (True, "eMail", lambda data: data.copy()),
+        (True, "e_mail", dict),
+    ],
+)
+def test_a_validator_of_the_input_finds_a_changed_field_by_its_alias_or_name(mode, by_name, key, copy):
+    def check(data):
+        require("@" in copy(data).get(key, "@"))
+        return {**data, "mailHost": data["eMail"].partition("@")[2]}
+
+    class Row(BaseModel, populate_by_name=by_name, extra="forbid"):
+        id: int
+        e_mail: str = Field(alias="eMail")
+        host: str = Field("", validation_alias=pydantic.AliasChoices("mailHost", "server"))
+        first: str = Field("", validation_alias=pydantic.AliasPath("names", 0))
+        hook = model_validator(mode=mode)(check if mode == "before" else lambda data, inner: inner(check(data)))
+
+    with table_of(Row, derived=["host"]) as (table, do, read):
+        do(lambda: table.add(Row(id=1, eMail="a@b")))
+        with pytest.raises(Refuse, match="broken rule"):
+            do(e_mail="bad")
+        do(e_mail="a@c", first="Ada")
+        assert vars(read()) == {"id": 1, "e_mail": "a@c", "host": "c", "first": "Ada"}

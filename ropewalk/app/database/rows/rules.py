@@ -14,6 +14,7 @@ from typing import Annotated, Any, Final, Literal, Union, get_args, get_origin, 
 
 import msgspec
 
+from ropewalk.app.database.rows.aliases import Aliases
 from ropewalk.app.database.rows.classes import RowClass, adapter_of, has_fields, is_pydantic, own_constructors, parts
 from ropewalk.app.database.rows.forms import same
 from ropewalk.app.database.rows.origins import Values, copied, copy_of
@@ -170,7 +171,8 @@ class PydanticRules(Rules):
         self._parsers: dict[str, Any] = {}
         self._outer: list[Any] = []
         self._gates: dict[str, Any] = {}
-        self.has_serializer = False
+        self.has_serializer = self._has_input_hooks = False
+        self._aliases: Aliases | None = None
         self._schema, self._staged = self._rewritten(schema["schema"] if schema["type"] == "definitions" else schema)
         self.constructors = own_constructors(row_class.cls)
         self.has_hooks |= bool(self.constructors)
@@ -179,8 +181,7 @@ class PydanticRules(Rules):
         """Return a new row, after validating the selected fields and running the hooks."""
         token = _SELECTED.set(selected)
         try:
-            is_root = getattr(self.row_class.cls, "__pydantic_root_model__", False)
-            row = self._validator.validate_python(values["root"] if is_root else values)
+            row = self._validator.validate_python(self._input(values))
         finally:
             _SELECTED.reset(token)
         for name in self.foreign:
@@ -192,11 +193,16 @@ class PydanticRules(Rules):
         """Do as `run`, with `fields` in place of the field validators, and `build` in place of the post-init."""
         selected, stages = _SELECTED.set({}), _STAGES.set((fields, build))
         try:
-            is_root = getattr(self.row_class.cls, "__pydantic_root_model__", False)
-            return self._staged_validator.validate_python(values["root"] if is_root else values)
+            return self._staged_validator.validate_python(self._input(values))
         finally:
             _SELECTED.reset(selected)
             _STAGES.reset(stages)
+
+    def _input(self, values: Values) -> Any:
+        """Return the fields as the model validators expect them."""
+        if getattr(self.row_class.cls, "__pydantic_root_model__", False):
+            return values["root"]
+        return values if self._aliases is None else self._aliases.as_input(values)
 
     def run_fields(self, values: dict[str, Any], selected: Selection) -> dict[str, Any]:
         """Return the fields after validating the selected ones, without the hooks."""
@@ -307,16 +313,29 @@ class PydanticRules(Rules):
             }
             extras = {key: value for key, value in schema.items() if key.startswith("extra")}
             inner = {"type": "model-fields", "fields": gated, **extras}
-            return inner, _function("wrap", _field_stage, inner)
+            staged = _function("wrap", _field_stage, inner)
+            if aliases := self._aliases_in(fields):
+                self._aliases = aliases
+                return _function("before", aliases.by_name, inner), _function("before", aliases.by_name, staged)
+            return inner, staged
         if "function" not in schema or "schema" not in schema:
             raise TypeError(f"{self.row_class.cls.__name__} replaces Pydantic's schema of its fields")
         self.has_hooks = self.has_model_validators = True
+        self._has_input_hooks |= kind != "function-after"
         self.row_functions.append(schema["function"]["function"])
         inner, staged = self._rewritten(schema["schema"])
         hook = {"type": kind, "function": schema["function"], "schema": inner}
         if kind == "function-after":
             self._outer.append(hook)
         return hook, {**hook, "schema": staged}
+
+    def _aliases_in(self, fields: Mapping[str, Any]) -> Aliases | None:
+        """Return the aliases of the fields, if they have any that a model validator may look for."""
+        if not (self._has_input_hooks and self._config.get("validate_by_alias", True)):
+            return None
+        has_plain_constructor = self.row_class.is_mapped or not is_pydantic(self.row_class.cls)
+        aliases = Aliases(fields, takes_names=has_plain_constructor or bool(self._config.get("validate_by_name")))
+        return aliases if aliases.keys else None
 
     def _gated(self, name: str, schema: Any) -> Any:
         self._fields[name] = schema
