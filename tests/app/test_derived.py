@@ -435,3 +435,30 @@ def test_a_validator_of_the_input_finds_a_changed_field_by_its_alias_or_name(mod
             do(e_mail="bad")
         do(e_mail="a@c", first="Ada")
         assert vars(read()) == {"id": 1, "e_mail": "a@c", "host": "c", "first": "Ada"}
+
+
+@pytest.mark.parametrize("style", STYLES)
+def test_a_field_is_never_derived_from_a_discarded_change_of_another(style):
+    def hook(row):
+        row.price += 5
+        row.total = row.price
+
+    cls, make = styled(style, {"id": int, "price": int, "total": int, "items": list[int]}, hook)
+    with table_of(cls, derived=["total"]) as (table, do, read):
+        do(lambda: table.add(make(id=1, price=100, total=0, items=[])))
+        with pytest.raises(Refuse, match=r"derives `total` from `price`"):
+            do(items=[1])
+        assert (read().price, read().total) == (105, 105)
+
+
+def test_a_discarded_assignment_does_not_stop_fields_that_are_derived_from_others():
+    def hook(row):
+        row.price += 5
+        row.total, row.updated = sum(row.items), next(clock)
+
+    clock = count()
+    cls, make = styled("after", {"id": int, "price": int, "total": int, "updated": int, "items": list[int]}, hook)
+    with table_of(cls, derived=["total", "updated"]) as (table, do, read):
+        do(lambda: table.add(make(id=1, price=100, total=0, updated=0, items=[])))
+        do(items=[1, 2])
+        assert (read().price, read().total) == (105, 3)
