@@ -298,6 +298,21 @@ def test_no_key_or_index_may_expose_a_declared_field():
             pass
 
 
+@pytest.mark.parametrize("row", [model(ENCRYPTED), model(pair(int, encrypt, decrypt)), ByHook])
+def test_no_index_may_expose_a_field_that_a_serializer_encrypts(row):
+    indexed = clinic(row, derived=[])
+    indexed.table.index("x")
+    with pytest.raises(Rejected, match="encoded field `x`"), indexed.app.test():
+        pass
+
+
+def test_a_field_that_a_serializer_writes_in_hexadecimal_may_be_indexed():
+    indexed = clinic(model(pair(str, lambda text: text.encode().hex(), lambda text: bytes.fromhex(text).decode())))
+    indexed.table.index("x")
+    with indexed.app.test():
+        pass
+
+
 @pytest.mark.parametrize("hint", [Annotated[str, Encoded], Annotated[str, SEALED, Encoded(bytes, bytes)]])
 def test_a_declaration_that_cannot_hold_is_refused(hint):
     with pytest.raises(AppUsageError, match="Encoded"):

@@ -148,6 +148,16 @@ class FieldEncodings:
                 return same(once, again if is_random else values[name])
         return False
 
+    def is_encrypted(self, name: str) -> bool:
+        """Return True if a field's serializer surely encrypts: each output is new, and validators restore it."""
+        for sample in (with_probe(""), 1_234) if name in self._undeclared else ():
+            with suppress(Exception):
+                first, second = (self.serializers.fields({name: sample})[name] for _ in range(2))
+                others = dict.fromkeys(self._keys)
+                if first != second and same(self.deserialize(others, {name: first})[name], sample):
+                    return True
+        return False
+
     def _shown(self, name: str) -> str:
         return f"`{name}` of {self._rules.row_class.cls.__name__}"
 
