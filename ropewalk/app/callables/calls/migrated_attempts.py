@@ -5,10 +5,10 @@
 
 Promise:    a request gets that mark only from a caller that may `work`, and only for a key of a job that is running.
 Not given:  the mark for a call to another app's server, which doesn't have the lease.
+            Noticing that an earlier attempt has used the key for another command, unless it has left a receipt.
 Checked by: tests/app/database/evolution/test_interrupted_jobs.py
 """
 
-import re
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
@@ -43,19 +43,21 @@ class MigratedAttempt:
 
     def __init__(self, code: AppCode, claim: KeyClaim, is_migrated: Callable[[Function[Any, Any]], bool]) -> None:
         self._code, self._claim, self._is_migrated = code, claim, is_migrated
-        self._first: tuple[str, bytes] | None = None
-        """The command and arguments that have used the key. Any other use is a mistake, and gets `key_reused`."""
+        self._first: dict[str, tuple[str, bytes]] = {}
+        """The command and arguments that have used each key. Any other use is a mistake, and gets `key_reused`."""
 
     def __call__(self, function: Function[Any, Any], call: Call, options: Options) -> Call:
         """Return a keyed call, marked if it may repeat one that an earlier attempt has made with other arguments."""
-        if options.key != self._claim.key or options.caller is not None or not isinstance(function, Command):
+        key, use = options.key, (call.name, call.arguments)
+        if options.caller is not None or not isinstance(function, Command):
             return call
-        self._first = self._first or (call.name, call.arguments)
-        if self._first != (call.name, call.arguments) or not self._is_migrated(function):
+        if not (isinstance(key, str) and _contains(key, self._claim.key)):
+            return call
+        if self._first.setdefault(key, use) != use or not self._is_migrated(function):
             return call
         if not getattr(function._backend(), "is_remote", False):
             return _marked(function, call)
-        return with_lease(call, self._claim) if function.code is self._code else call
+        return with_lease(call, self._claim._replace(key=key)) if function.code is self._code else call
 
 
 def has_missed_migration(stamp: bytes, code: AppCode, names: Collection[str]) -> bool:
@@ -99,8 +101,19 @@ def _claim_in(lease: str) -> KeyClaim | None:
 
 
 def _is_own_key(claim: KeyClaim) -> bool:
-    """Return True for `this_step().key` of the claim's job, and for the key of a step of its run."""
-    if re.fullmatch(f"{re.escape(claim.job)}(#[0-9]+)?", claim.key):
+    """Return True if the key contains `this_step().key` of the claim's job, or of a step of its run."""
+    if _contains(claim.key, claim.job):
         return True
     step_key = claim.key.split("\n", 3)[-1] if claim.key.startswith(STEP_KEYS) else claim.key
-    return (run := run_of_job(claim.job)) is not None and step_key.startswith(f"{run}/")
+    return (run := run_of_job(claim.job)) is not None and _contains(step_key, f"{run}/")
+
+
+def _contains(key: str, part: str) -> bool:
+    """Return True if a key contains a part, and doesn't continue its first or last word, as `pay:12` does `pay:1`."""
+    start = key.find(part)
+    while start >= 0:
+        before, after = key[:start][-1:], key[start + len(part) :][:1]
+        if not before.isalnum() and not (part[-1:].isalnum() and after.isalnum()):
+            return True
+        start = key.find(part, start + 1)
+    return False

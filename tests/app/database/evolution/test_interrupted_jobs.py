@@ -43,7 +43,7 @@ def to_cents(id: int, euros: Decimal) -> dict:
     return {"id": id + 100, "cents": int(euros * 100)}
 
 
-def billing(form, *, is_new, calls_twice=False):
+def billing(form, *, is_new, calls_twice=False, key="{}"):
     """Return an app. The old code hangs after its command, and the new one has migrated what `form` says."""
     target = "settle" if form == "job with a migrated command" else "Bill"
     app = App("billing", migrations=[Migration(1, target, convert=to_cents, dropped=["euros"])] * is_new)
@@ -65,7 +65,7 @@ def billing(form, *, is_new, calls_twice=False):
         return to_cents(**vars(bill)) if is_new and not has_cents else vars(bill)
 
     async def pay(bill: bill_type) -> int:
-        keyed = settle.using(key=this_step().key)
+        keyed = settle.using(key=key.format(this_step().key))
         cents = await keyed.call(**arguments(bill))
         if not is_new:
             called.append(bill)
@@ -111,6 +111,20 @@ def test_a_retry_on_a_node_gets_the_first_outcome(form, partitions):
 
     async def main():
         ids = await interrupted(old, engine, partitions=partitions, clock_ns=virtual_loop().now_ns)
+        async with new.app.open(engine, clock_ns=virtual_loop().now_ns):
+            return await outcomes(new, ids)
+
+    assert run_virtual(main()) == ONCE
+
+
+@pytest.mark.parametrize("key", ["{}/1", "fee-{}"])
+@pytest.mark.parametrize("form", ["job", "plain step"])
+def test_a_retry_under_a_key_that_contains_its_own_gets_the_first_outcome(form, key):
+    old, new = billing(form, is_new=False, key=key), billing(form, is_new=True, calls_twice=True, key=key)
+    engine = MemoryEngine()
+
+    async def main():
+        ids = await interrupted(old, engine, partitions=4, clock_ns=virtual_loop().now_ns)
         async with new.app.open(engine, clock_ns=virtual_loop().now_ns):
             return await outcomes(new, ids)
 
@@ -175,6 +189,9 @@ async def lease(node, id_):
         (WORKER, ("pay:1", "pay:1", 1), "pay:1", True),
         (WORKER, ("pay:1#2", "pay:1", 1), "pay:1#2", True),
         (WORKER, ("run:1/pay", "workflow/run:1/7/1", 1), "run:1/pay", True),
+        (WORKER, ("fee-pay:1/2", "pay:1", 1), "fee-pay:1/2", True),
+        (WORKER, ("fee-run:1/pay", "workflow/run:1/7/1", 1), "fee-run:1/pay", True),
+        (WORKER, ("repay:1", "pay:1", 1), "repay:1", False),
         (Caller("key:shop", ("client",)), ("pay:1", "pay:1", 1), "pay:1", False),
         (Caller("key:worker", WORKER.roles, {"tenant": "ada"}), ("pay:1", "pay:1", 1), "pay:1", False),
         (WORKER, ("pay:1", "pay:1", 1), "order-7", False),
