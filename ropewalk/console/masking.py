@@ -82,8 +82,13 @@ def is_secret(name: str) -> bool:
     return _SECRET.search(_WORDS.sub("_", name).lower()) is not None
 
 
+def is_hidden(private: Collection[str], name: str) -> bool:
+    """Return True if a field or argument of this name is private, or never shown."""
+    return name in private or is_secret(name)
+
+
 def _masked_field(name: str, value: object, private: Collection[str], levels: int) -> object:
-    if value not in (None, "") and (name in private or is_secret(name)):
+    if value not in (None, "") and is_hidden(private, name):
         return HIDDEN
     if isinstance(value, int) and _is_id(name):
         return value

@@ -8,6 +8,7 @@ import shlex
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import islice
 from typing import Final
 from urllib.parse import quote
@@ -38,7 +39,7 @@ from ropewalk.cli_toolkit.options import actor_options, samples_option, signed
 from ropewalk.cli_toolkit.run_commands import Runs, Summary, text_of, value_of
 from ropewalk.cli_toolkit.tables import moment, print_rows, print_table
 from ropewalk.cli_toolkit.terminal import say
-from ropewalk.console.masking import masked, masked_text
+from ropewalk.console.masking import is_hidden, masked, masked_text
 from ropewalk.coordination.workflows.messages import JournalPage, Listed, ListedIncident, View, function_of, stored_id
 from ropewalk.coordination.workflows.misfits import misfit_of, replay_warnings
 from ropewalk.coordination.workflows.replay import missing, workflow_of
@@ -389,11 +390,10 @@ def misfit(
 ) -> str:
     """Return why a service's code doesn't match a journal: see `misfit_of`."""
     function = next((each for each in WORKFLOWS.of(service) if each.__name__ == name), None)
-    return (
-        missing(name)
-        if function is None
-        else misfit_of(workflow_of(function), id_, journal, changed, varying, samples=samples)
-    )
+    if function is None:
+        return missing(name)
+    is_private = partial(is_hidden, service.private)
+    return misfit_of(workflow_of(function), id_, journal, changed, varying, samples=samples, is_private=is_private)
 
 
 add_app_option(*workflow.commands.values())

@@ -85,6 +85,7 @@ class Call(msgspec.Struct, Generic[R_co], frozen=True):
     `arguments` are only hashed, to notice changed code. `decode` turns the JSON of the result into the step's value.
     `spellings` yields equal arguments, which earlier code may have hashed. If it `is_deduplicated`, as a command is,
     its refusal proves that no attempt has taken effect. `module` is where an app's plain function is defined.
+    The parameters of the `source` function name the arguments for people.
     """
 
     name: str
@@ -95,6 +96,7 @@ class Call(msgspec.Struct, Generic[R_co], frozen=True):
     is_deduplicated: bool = False
     module: str = ""
     direct: DirectForm | None = None
+    source: Callable[..., Any] | None = None
 
 
 class StepTarget(Protocol[R_co]):

@@ -3,12 +3,13 @@
 Checked by: tests/coordination/workflows/test_cli.py
 """
 
+import inspect
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from decimal import Decimal
 from typing import Final
 
-from ropewalk.coordination.workflows.flow import Do
+from ropewalk.coordination.workflows.flow import Call, Do
 from ropewalk.coordination.workflows.replay import Workflow, replayed
 from ropewalk.coordination.workflows.state import Entry
 
@@ -23,12 +24,14 @@ def misfit_of(
     varying: Counter[str] | None,
     newer: tuple[bytes, ...] = (),
     samples: dict[str, str] | None = None,
+    is_private: Callable[[str], bool] = lambda _: True,
 ) -> str:
     """Return why a workflow doesn't match a journal (oldest entry first), or an empty string.
 
     `changed` counts the steps whose other arguments are accepted, because they may derive from a migrated row.
     `varying` counts the fields that have another value at each replay. A run may wait for the `newer` releases.
     `samples` gets one run's new arguments for each changed step. A journal has only a checksum of the old ones.
+    An argument is left out of them if its name `is_private`.
     """
     replay = replayed(id_, workflow, journal, newer)
     replay.check_attempts()
@@ -42,13 +45,27 @@ def misfit_of(
         changed.update(f"{step} of {workflow.name}" for step in replay.changed_steps)
     for step in replay.changed_steps:
         if samples is not None and isinstance(what := replay.asked[step].what, Do):
-            shown = [*map(_shown, what.args), *(f"{name}={_shown(each)}" for name, each in what.kwargs.items())]
-            samples.setdefault(f"{step} of {workflow.name}", f" In {id_} they would be ({', '.join(shown)}).")
+            shown = ", ".join(_shown_arguments(what, is_private))
+            samples.setdefault(f"{step} of {workflow.name}", f" In {id_} they would be ({shown}).")
     return replay.misfit or next((each.lost_undo for each in replay.to_undo() if each.lost_undo), "")
 
 
+def _shown_arguments(step: Do, is_private: Callable[[str], bool]) -> Iterator[str]:
+    """Yield the text of each argument. One without a known name counts as private."""
+    function = step.function.source if isinstance(step.function, Call) else step.function
+    try:
+        parameters = inspect.signature(function).parameters if function else {}
+    except (TypeError, ValueError):
+        parameters = {}
+    names = [name for name, each in parameters.items() if each.kind < each.VAR_POSITIONAL]
+    for at, argument in enumerate(step.args):
+        yield "…" if at >= len(names) or is_private(names[at]) else _shown(argument)
+    for name, argument in step.kwargs.items():
+        yield f"{name}={'…' if is_private(name) else _shown(argument)}"
+
+
 def _shown(argument: object) -> str:
-    """Return a number as text. Any other argument may hold a secret, and has no field name that would tell."""
+    """Return a number as text. Any other argument may hold a secret that its name doesn't tell."""
     return (
         f"{Decimal(str(argument) if isinstance(argument, float) else argument):.20g}"
         if isinstance(argument, int | float | Decimal)

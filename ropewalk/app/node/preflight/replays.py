@@ -14,7 +14,7 @@ from ropewalk.app.database.limits import CONFLICTS_MAX
 from ropewalk.app.database.store.schema import Schema
 from ropewalk.app.node.background.steps import definitions_of
 from ropewalk.app.node.preflight.jobs import entries_of, unended_runs
-from ropewalk.console.masking import masked_text
+from ropewalk.console.masking import is_hidden, masked_text
 from ropewalk.coordination.workflows.misfits import misfit_of, replay_warnings
 from ropewalk.core.machine import Machine
 
@@ -24,6 +24,8 @@ def replay_findings(code: Registry, journal: Machine, schema: Schema, *, with_sa
     workflows, changed, varying = definitions_of(code), Counter[str](), Counter[str]()
     newer = tuple(each for each in schema.releases if code.is_newer(each, schema))
     samples: dict[str, str] | None = {} if with_samples else None
+    private = code.private_names.union(*(table.private_names for table in code.tables.values()))
+    check = partial(misfit_of, is_private=partial(is_hidden, private))
     stuck: dict[str, list[str]] = {}
     dropped = Counter[str]()
     # The caller may be a task, in which Python 3.14 lets no workflow's event loop run.
@@ -33,7 +35,7 @@ def replay_findings(code: Registry, journal: Machine, schema: Schema, *, with_sa
                 dropped[run.workflow] += 1
             elif workflow := workflows.get(run.workflow):
                 replay = partial(
-                    misfit_of, workflow, run.id, [*entries_of(journal, run.id)], changed, varying, newer, samples
+                    check, workflow, run.id, [*entries_of(journal, run.id)], changed, varying, newer, samples
                 )
                 if reason := thread.submit(copy_context().run, replay).result():
                     stuck.setdefault(reason, []).append(run.id)

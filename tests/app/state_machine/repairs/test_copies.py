@@ -21,17 +21,18 @@ def shop(amount, kind, secret, migrations=()):
         make_dataclass("Order", [("id", str), (amount, kind), (secret, str)]),
     )
     orders = app.table(row, private=[secret])
+    app.table(make_dataclass("Payer", [("id", str), ("iban_digits", int)]), private=["iban_digits"])
 
     @app.query
     def load(id: str) -> row:
         return orders[id]
 
-    async def charge(account: str, total: kind) -> None: ...
+    async def charge(account: str, total: kind, iban_digits: int, pin: int) -> None: ...
 
     @app.workflow(reuse="same")
     async def fulfil(flow: Flow, id: str) -> None:
         order = await flow.do(load, id)
-        await flow.do(charge, getattr(order, secret), getattr(order, amount))
+        await flow.do(charge, getattr(order, secret), getattr(order, amount), 89, pin=1234)
         await flow.wait("keep", timeout_s=3_600)
 
     @app.workflow(reuse="same")
@@ -92,5 +93,5 @@ def test_a_table_that_is_named_like_a_keyword_gets_advice(cli):
 def test_checks_show_values_without_secrets_on_request(cli, check):
     assert "500" not in cli(check, "check", f"{__name__}:RIGHT")
     output = cli(check, "check", f"{__name__}:RIGHT", "--samples")
-    assert ("would be (…, 500)" in output, "DE89" in output) == (True, False)
+    assert ("would be (…, 500, …, pin=…)" in output, "DE89" in output) == (True, False)
     assert ("""Order 'a': price "5", iban "••••" -> cents 500, account "••••"\n""" in output) == (check == "schema")
