@@ -133,6 +133,7 @@ SUPERVISORS = {
     "ropewalk/host/threads.py::_do",
     "ropewalk/host/suspendable.py::run_suspendable",
     "ropewalk/host/suspendable.py::run_suspendable.run",
+    "ropewalk/observability/sentry_scopes.py::run_with_own_user",
     "ropewalk/storage/nats/rpc.py::NatsRpcTransport.answering",
     "ropewalk/storage/nats/rpc.py::NatsRpcTransport.answering.answer",
     "ropewalk/replication/caches/cached_reads.py::CachedReads._load",

@@ -134,7 +134,7 @@ class FunctionMeter:
             )
             add_group(meters.errors, part)
             if is_admitted and message:
-                with report_scope(self):
+                with report_scope(self, error):
                     meters.log.write(id_, error, message, *arguments)
         return is_admitted
 

@@ -189,6 +189,42 @@ asyncio.run(main())
 """
 
 
+USERS_OF_CALLS = """
+import asyncio, json, sentry_sdk
+from ropewalk import App
+
+class Printer(sentry_sdk.Transport):
+    def capture_envelope(self, envelope):
+        if event := envelope.get_event():
+            print(json.dumps((event.get("user") or {}).get("id")))
+
+sentry_sdk.init("http://key@127.0.0.1/1", transport=Printer, auto_enabling_integrations=False)
+sentry_sdk.set_user({"id": "process"})
+app = App("billing")
+
+def act(user: str, fails: bool) -> None:
+    if user:
+        sentry_sdk.set_user({"id": user})
+    if fails:
+        raise ValueError(user)
+
+functions = app.command(act, name="write"), app.query(act, name="read")
+
+async def main():
+    async with app.open("memory:"):
+        for function in functions:
+            for arguments in ("ada", True), ("", True), ("ben", False), ("", True):
+                await asyncio.gather(function.call(*arguments), return_exceptions=True)
+
+asyncio.run(main())
+"""
+
+
+def test_the_sentry_user_of_a_command_or_query_is_only_in_its_own_events():
+    done = subprocess.run([sys.executable, "-c", USERS_OF_CALLS], capture_output=True, text=True, check=False)
+    assert [*map(json.loads, done.stdout.splitlines())] == ["ada", "process", "process"] * 2, done.stderr
+
+
 def test_each_attempt_has_its_own_sentry_scope_with_its_function_and_release():
     done = subprocess.run([sys.executable, "-c", OVERLAPPING_ATTEMPTS], capture_output=True, text=True, check=False)
     assert sorted(map(json.loads, done.stdout.splitlines())) == [

@@ -8,6 +8,7 @@ Checked by: tests/app/test_calls.py, tests/app/test_queue.py
 """
 
 import logging
+import sys
 from bisect import bisect
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -70,6 +71,7 @@ from ropewalk.core.proposal import Waiter, WaitingEvaluation, reply_to_retry
 from ropewalk.errors import Bug, described
 from ropewalk.host.watchdog import Interrupted, Watch, WatchSeries
 from ropewalk.observability.function_meters import BOUNDS_S, FunctionMeter
+from ropewalk.observability.sentry_scopes import SDK, report_scope, run_with_own_user
 
 LOG = logging.getLogger("ropewalk")
 
@@ -118,20 +120,25 @@ def run_in(
     work: Callable[..., T],
     *arguments: object,
     advice: str = "",
+    may_suspend: bool = False,
 ) -> T:
     """Run `work` in a transaction, which it commits itself. Raises Refuse after `timeout_s`.
 
-    `advice` ends the warning about a slow run.
+    `advice` ends the warning about a slow run. Other calls may run during one that `may_suspend`.
     """
     watch, token = Watch(name, timeout_s, _SHARED_STATE, transaction.end), CURRENT.set(transaction)
     try:
+        if SDK in sys.modules:
+            result: T = run_with_own_user(may_suspend, watch.run, work, *arguments)
+            return result
         return watch.run(work, *arguments)
     except Interrupted as error:
         detail = (
             f"{name} exceeded its time limit of {watch.limit_s:.3g} s ({line_that_raised(error, transaction.line)}). "
             "Nothing was changed. Do the work in parts, or raise its `timeout_s`."
         )
-        LOG.error("%s: %s", transaction.place.log_name, detail, exc_info=error)
+        with report_scope(None, error):
+            LOG.error("%s: %s", transaction.place.log_name, detail, exc_info=error)
         # A refusal is stored under its request id, so no retry runs the function again. Clients would retry a 408.
         raise Refuse("timeout", detail, 422).with_traceback(error.__traceback__) from None
     finally:
