@@ -105,7 +105,7 @@ newest-python: export EARLIER_PYTHON := $(CURDIR)/$(BIN)/python
 newest-python: $(NEWEST_PYTHON) .venv/ready  ## apps and examples on Python 3.14; APP_TESTS=FILES runs all tests of these
 	$(MAKE) newest PYTHON=$(NEWEST_PYTHON) TEST="tests/app $(addprefix --ignore ,$(APP_TESTS))"
 	.venv-newest/bin/python -m pytest -q -n 4 --dist worksteal $(APP_TESTS) $(EXAMPLE_TESTS)
-	.venv-newest/bin/python -m pytest -q -n 4 tests/test_docs.py -k "what_a_page_shows and (README or first-)"
+	.venv-newest/bin/python -m pytest -q -n 4 tests/test_docs.py -k "what_a_page_shows and (README or start.md or services.md)"
 	.venv-newest/bin/python -m ropewalk demo story --once > /dev/null
 
 .tools/python%/bin/python:

@@ -45,7 +45,7 @@ extraVolumes: []
 extraVolumeMounts: []
 
 # 3 or 5, each with a NATS server and on its own machine. Each log has three copies, and each partition is on three nodes.
-# Before you go from 5 to 3, see "Remove a machine" in docs/guides/runbook.md.
+# Before you go from 5 to 3, see "Remove a machine" in docs/operations/runbook.md.
 nodes: 3
 
 # true: access control on port 443, and TLS with a login for NATS. The pods wait for the two Secrets below.

@@ -26,8 +26,8 @@ _SPARE: Final = 0.4
 _GAIN_MIN: Final = 1.1
 """The least estimated gain in capacity that is worth a split."""
 
-_WORKERS_PER_ROUTER: Final = 5
-"""About so many workers with small commands fill one router: see the benchmark row `scale-out-router`."""
+_WORKERS_PER_ROUTER: Final = 4
+"""About so many workers with small commands fill one router: see the benchmark row `scale-out-steps`."""
 
 _HOT: Final = 0.3
 _ALONE: Final = 0.8
