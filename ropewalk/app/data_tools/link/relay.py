@@ -251,9 +251,7 @@ class _OutboxRelay:
                 LOG.warning("The link of %s: %s", self._app, source.risk)
             if source.problem and outbox.head.fingerprints.get(name):
                 await outbox.store_fingerprint(name, "")
-        await self.catch_up.mark_broken(
-            sorted(each.table.name for each in self._sources.values() if not each.has_triggers)
-        )
+        await self.catch_up.mark_broken(sorted(each.table.name for each in self._sources.values() if each.is_broken))
         if self._waits_for(self._receiver.state.uncopied):
             return False
         for name in tables:

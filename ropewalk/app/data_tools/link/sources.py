@@ -65,6 +65,7 @@ SELECT to_json(facts) FROM root, LATERAL (SELECT
     (SELECT count(*) FILTER (WHERE tgrelid = root.oid) = 2 AND bool_and(tgenabled IN ('A', 'O')) FROM triggers)
         AS has_triggers,
     obj_description(to_regproc(%(function)s), 'pg_proc')::jsonb @> %(captured)s AS captures_all_columns,
+    obj_description(to_regproc(%(function)s), 'pg_proc')::jsonb -> 'columns' AS captured_columns,
     {IS_FROZEN.format(relation="root.oid")} AS is_frozen,
     EXISTS (SELECT FROM triggers WHERE tgenabled = 'O') AS misses_replica_writes,
     (SELECT json_object_agg(attname, typname) FROM bases WHERE typbasetype = 0) AS column_types,
@@ -179,6 +180,7 @@ class SourceTable(msgspec.Struct, frozen=True):
     unique_index: list[str] | None = None
     has_triggers: bool | None = None
     captures_all_columns: bool | None = None
+    captured_columns: list[str] | None = None
     is_frozen: bool = False
     misses_replica_writes: bool = False
     column_types: dict[str, str] | None = None
@@ -220,6 +222,15 @@ class SourceTable(msgspec.Struct, frozen=True):
         if self.defect or (self.has_triggers and self.captures_all_columns):
             return self.defect
         return f"The triggers on {self.table.source} are missing, disabled or outdated. Run `ropewalk link`."
+
+    @property
+    def is_broken(self) -> bool:
+        """True if the app's rows go stale: the triggers are gone, or a followed column that they have sent.
+
+        A field that is deployed before its column only keeps its default.
+        """
+        sent = {*self.table.columns} & {*(self.captured_columns or ())}
+        return not self.has_triggers or not sent <= {*self.columns} - {*self.virtual_columns}
 
     @property
     def risk(self) -> str:

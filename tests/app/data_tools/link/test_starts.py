@@ -14,9 +14,11 @@ from ropewalk.app.data_tools.link.administration import freeze, install, read_st
 from ropewalk.app.data_tools.link.database import open_database
 from ropewalk.app.data_tools.link.freeze import writable_tables
 from ropewalk.app.data_tools.link.outbox import OutboxHead, divergence_of
+from ropewalk.app.data_tools.link.sources import SourceTable
 from ropewalk.app.data_tools.link.start_checks import local_links
 from ropewalk.app.data_tools.sql.target import MARK
 from ropewalk.app.state_machine.followed_tables.messages import (
+    FollowedTable,
     LinkCursor,
     LinkState,
     StoredLink,
@@ -549,6 +551,31 @@ def test_only_the_readers_of_a_table_without_its_triggers_fail(team, app, tmp_pa
         app.rent.call_sync("for nobody")
         team.link(app, resume)
         until_sync(lambda: rows() == [[1, "ADA"], [2, "BEN"]], every_s=0.02)
+
+
+@pytest.mark.parametrize(
+    ("loss", "remedy"), [("RENAME name TO title", "RENAME title TO name"), ("DROP name", "ADD name text DEFAULT 'x'")]
+)
+def test_the_readers_of_a_table_that_has_lost_a_column_wait_for_it(team, app, tmp_path, loss, remedy):
+    def rows():
+        try:
+            return app.rows.__self__.using(deadline_s=0.3).call_sync()
+        except RopewalkError as error:
+            return str(error)
+
+    with app.open(f"sqlite:{tmp_path}", link=team.url):
+        until_sync(lambda: rows() == [[1, "ada"], [2, "ben"]], every_s=0.02)
+        team(f"ALTER TABLE customer {loss}; DELETE FROM customer WHERE id = 2")
+        until_sync(lambda: "may be stale" in rows(), every_s=0.02)
+        app.rent.call_sync("for nobody")
+        team(f"ALTER TABLE customer {remedy}")
+        until_sync(lambda: rows() == team("SELECT id, name FROM customer"), every_s=0.02)
+
+
+def test_a_field_that_is_deployed_before_its_column_stops_no_reader():
+    table = FollowedTable("Customer", "customer", ("id", "name", "email"), ("id",))
+    source = SourceTable(table, columns=["id", "name"], captured_columns=["id", "name", "old"], has_triggers=True)
+    assert not source.is_broken
 
 
 @pytest.mark.parametrize("is_dropped", [False, True])
