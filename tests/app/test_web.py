@@ -196,6 +196,29 @@ def test_visitors_reach_no_operators_path_unless_they_are_allowed(tmp_path):
         assert client.post("/my/ops/backup", headers={"operator": "yes"}).status_code == 200
 
 
+@pytest.mark.parametrize(
+    ("version", "host", "status"),
+    [
+        ("1.1", "localhost:8000", 200),
+        ("1.1", "[::1]", 200),
+        ("1.0", "127.0.0.1:8000", 403),
+        ("1.1", "shop.test", 403),
+    ],
+)
+def test_metrics_are_closed_to_a_local_proxy_without_a_forwarding_header(version, host, status):
+    async def server(scope, receive, send):
+        await api({**scope, "http_version": version, "server": ("127.0.0.1", 8000)}, receive, send)
+
+    api = program(bank())
+    with local(server) as client:
+        assert client.get("/my/ops/metrics", headers={"host": host}).status_code == status
+
+
+def test_a_client_in_the_same_process_reads_metrics_under_any_host():
+    with TestClient(program(bank()), base_url="http://test", client=("127.0.0.1", 1)) as client:
+        assert client.get("/my/ops/metrics").status_code == 200
+
+
 def test_the_operators_paths_reach_an_app_in_another_thread():
     b = bank()
     with b.app.open("memory:"):

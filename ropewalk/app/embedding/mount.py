@@ -5,7 +5,8 @@ It removes the prefix from the path, notes it in the scope for links, and passes
 Promise:    no command, query or job can be called through it, unless `imports` is set, and only a verified operator
             can start a workflow; all but health and metrics need the local key, unless `allow` or the app's access
             folder admits the caller.
-Not given:  for health and metrics, telling a local caller from a local proxy that adds no forwarding header.
+Not given:  for health and metrics, telling a local caller from a proxy that uses HTTP/1.1 and a local Host, and
+            adds no forwarding header.
 Checked by: tests/app/test_web.py
 """
 
@@ -25,7 +26,7 @@ from ropewalk.app.node.local_backend import EmbeddedBackend
 from ropewalk.errors import RopewalkError
 from ropewalk.http.authorization import ALLOWED
 from ropewalk.http.problems import Problem, no_such_path, problem_response
-from ropewalk.http.public_urls import MOUNTED, is_forwarded, service_link
+from ropewalk.http.public_urls import MOUNTED, is_forwarded, is_from_local_proxy, service_link
 from ropewalk.net.urls import is_local_host
 
 Allow = Callable[[Request], bool | Awaitable[bool]]
@@ -89,7 +90,7 @@ class Mount:
             ip_address(request.client.host)
         except ValueError:
             return request.client.host == "testclient"
-        return is_local_host(request.client.host)
+        return is_local_host(request.client.host) and not is_from_local_proxy(request.scope)
 
 
 def _is_guarded(backend: Backend) -> bool:

@@ -65,12 +65,11 @@ class WsgiMount:
 
 
 class _HostCheckingMount(Mount):
-    """A mount whose local callers must also name a local host. A WSGI server may remove a proxy's other headers."""
+    """A mount whose local callers must also name a local host. A WSGI server may take its own name from Host."""
 
     def _is_local(self, request: Request) -> bool:
         host = re.sub(r":\d+$", "", request.headers.get("host", "")).strip("[]")
-        # By default nginx adds no header, and names its upstream as the host. But it uses HTTP/1.0.
-        return is_local_host(host) and request.scope["http_version"] != "1.0" and super()._is_local(request)
+        return is_local_host(host) and super()._is_local(request)
 
 
 async def _is_allowed(allow: Allow, exchange: WsgiExchange, request: Request) -> bool:
