@@ -67,7 +67,7 @@ from ropewalk.http.problems import ERROR_RESPONSE, MEDIA_TYPE, Problem, no_such_
 from ropewalk.http.protocol.connections import FastPath
 from ropewalk.http.protocol.direct_commands import CommandHandler, DirectRoute, QueryHandler
 from ropewalk.http.protocol.guarded_requests import admitted_at_once, answer_while_permitted, guarded_fast_path
-from ropewalk.http.public_urls import BELOW, MOUNTED, public_url_of, service_link
+from ropewalk.http.public_urls import BELOW, MOUNTED, is_from_local_proxy, public_url_of, service_link
 from ropewalk.http.requests import CLOSING, check_query, header, json_response
 from ropewalk.http.responses import ASKS, send_response
 from ropewalk.http.typed_routes import typed_operations
@@ -497,6 +497,9 @@ def _is_for_operators(operation: Operation, scope: Scope) -> bool:
     if MOUNTED in scope:
         # The console checks for itself, since it also admits users who have signed in.
         return str(scope["path"]).split("/")[1] != "console"
+    if operation.needs == "operate" and operation.method not in _READING and _first_part(operation) == "webhooks":
+        # A node on loopback sends webhooks to private addresses too.
+        return is_from_local_proxy(scope)
     return operation.needs in _OF_OPERATORS and _first_part(operation) not in _CALLS
 
 

@@ -12,6 +12,7 @@ from ropewalk.events.webhooks.filters import count_behind
 from ropewalk.events.webhooks.signatures import verify
 from ropewalk.http.application import document_of
 from ropewalk.http.server import serving
+from ropewalk.net.security.local_key import LOCAL_KEY_HEADER, own_key
 from ropewalk.runtime.node.node import open_node
 from ropewalk.storage.local.memory import MemoryEngine
 from tests import patient_httpx as httpx
@@ -58,6 +59,22 @@ def test_an_endpoint_is_added_with_a_secret_that_verifies_what_arrives_and_is_no
         [status] = await listed(client)
         assert (status["status"], status["delivered"], status["behind"]) == ("sending", 1, 0)
         assert added["secret"] not in (await client.get("/webhooks")).text
+
+    ask(story)
+
+
+@pytest.mark.parametrize("sign", [{"x-forwarded-for": "192.0.2.1"}, {"host": "upstream"}])
+def test_a_change_through_a_local_proxy_needs_the_local_key(sign: dict[str, str]) -> None:
+    async def story(client: httpx.AsyncClient, _: Shop, receiver: Receiver) -> None:
+        await post(client, "", url=receiver.url, endpoint="own")
+        client.auth = None
+        client.headers.update(sign)
+        for path, body in ("", {"url": receiver.url}), ("/own/change", {"url": receiver.url}), ("/own/rotate", {}):
+            refused = await client.post(f"/webhooks{path}", json=body)
+            assert (refused.status_code, "needs_local_key" in refused.text) == (403, True)
+        assert len(await listed(client)) == 1
+        client.headers[LOCAL_KEY_HEADER] = own_key()
+        await post(client, "/own/rotate")
 
     ask(story)
 
