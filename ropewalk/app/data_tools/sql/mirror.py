@@ -269,7 +269,7 @@ class SqlMirror:
         self._guarded = set(tables.layouts)
         read_only = self._guarded if self._refuses_edits else set(self._state.sources)
         try:
-            return self._target.guard(self.app, tables.layouts, read_only)
+            return self._target.guard(self.app, tables.layouts, read_only, self._state.sources)
         except Unguarded as error:
             self._on_news(str(error))
             return False

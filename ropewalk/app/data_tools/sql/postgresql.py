@@ -34,12 +34,12 @@ from ropewalk.app.data_tools.sql.target import (
 from ropewalk.app.data_tools.sql.values import CONVERTERS, Inexact, stored_moment
 from ropewalk.app.data_tools.sql.write_guard import (
     ASSERT_COMPLETE,
-    ASSERT_COMPLETE_BODY,
     EDITS,
     EDITS_LAYOUT,
     GUARD,
     GUARD_TRIGGERS,
     WRITER_SETTING,
+    assert_complete_body,
     functions_sql,
     guard_body,
     triggers_sql,
@@ -253,10 +253,12 @@ class PostgresTarget(SqlTarget):
     def analyze(self, table: str) -> None:
         self.execute(f"ANALYZE {self.name(table)}")
 
-    def guard(self, app: str, layouts: Mapping[str, SqlLayout], read_only: Collection[str]) -> bool:
+    def guard(
+        self, app: str, layouts: Mapping[str, SqlLayout], read_only: Collection[str], moved: Collection[str] = ()
+    ) -> bool:
         self.execute("SAVEPOINT guard")
         try:
-            was_missing = self._install_guard(app, layouts, read_only)
+            was_missing = self._install_guard(app, layouts, read_only, moved)
             # This fails without the privileges for `take_edits`.
             self.execute(f"DELETE FROM {EDITS} WHERE transaction_id IS NULL; RELEASE guard")
         except Rejected as error:
@@ -271,20 +273,23 @@ class PostgresTarget(SqlTarget):
         self._reads_edits = True
         return was_missing
 
-    def _install_guard(self, app: str, layouts: Mapping[str, SqlLayout], read_only: Collection[str]) -> bool:
+    def _install_guard(
+        self, app: str, layouts: Mapping[str, SqlLayout], read_only: Collection[str], moved: Collection[str]
+    ) -> bool:
         if is_new := not self.has_table(EDITS):
             self.create(EDITS, EDITS_LAYOUT)
         query = f"SELECT to_regclass($1)::oid, count(*) FROM pg_trigger WHERE {_ENABLED} AND {_IS_GUARD}"
         tables = {name: self.execute(query, self.name(name))[0] for name in layouts}
         columns = {self._unquoted(name): sorted(map(self._unquoted, at.columns)) for name, at in layouts.items()}
         body = guard_body(app, columns, [oid for name, (oid, _) in tables.items() if name in read_only])
+        check_body = assert_complete_body([*map(self._unquoted, moved)])
         installed = self.execute(
             f"SELECT prosrc FROM pg_proc WHERE oid = to_regproc('{GUARD}') OR oid = to_regproc('{ASSERT_COMPLETE}') "
             # The schema may have been renamed.
             "AND format('search_path=%I, pg_temp', current_schema()) = ANY (proconfig)"
         )
-        if {source for [source] in installed} != {body, ASSERT_COMPLETE_BODY}:
-            self.execute(functions_sql(self._schema, body))
+        if {source for [source] in installed} != {body, check_body}:
+            self.execute(functions_sql(self._schema, body, check_body))
         unguarded = [name for name, (_, triggers) in tables.items() if triggers < len(GUARD_TRIGGERS)]
         for name in unguarded:
             self.execute(triggers_sql(self.name(name)))

@@ -203,11 +203,14 @@ class SqlTarget(ABC):
     def erase_remnants(self, table: str, layout: SqlLayout) -> None:  # noqa: B027
         """Remove what is left of a table's deleted rows, if the mirror can reach the database's files."""
 
-    def guard(self, app: str, layouts: Mapping[str, SqlLayout], read_only: Collection[str]) -> bool:  # noqa: ARG002
+    def guard(
+        self, app: str, layouts: Mapping[str, SqlLayout], read_only: Collection[str], moved: Collection[str] = ()
+    ) -> bool:
         """Refuse other programs' writes to the `read_only` tables, and record the rest, if the database can.
 
-        Return True if a table has lacked its guard. Raises Unguarded.
+        The `moved` tables came from PostgreSQL. Return True if a table has lacked its guard. Raises Unguarded.
         """
+        del app, layouts, read_only, moved
         return False
 
     def take_edits(self) -> bool:

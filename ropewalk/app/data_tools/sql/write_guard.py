@@ -8,7 +8,7 @@ Not given:  writes that fire no triggers, such as those of logical replication.
 Checked by: tests/app/data_tools/sql/test_write_guard.py, tests/app/data_tools/link/test_take_back.py
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Final
 
 import msgspec
@@ -82,7 +82,19 @@ DECLARE
     is_locked boolean := false;
     unfinished text;
     calls bigint;
+    has_moves boolean := false;
 BEGIN
+    IF link IS NOT NULL THEN
+        EXECUTE format('SELECT coalesce(cardinality(moved_sources), 0) > 0 FROM %I.state', link) INTO has_moves;
+    END IF;
+    IF NOT (has_moves AND moved ? own_name)
+        AND current_setting('ropewalk.changes', true) IS DISTINCT FROM 'stopped' THEN
+        RAISE '% can''t close %, since %. Your copy would lack its later changes.', app_name, mirrored,
+            CASE WHEN link IS NULL THEN 'this database has no link to the app'
+            ELSE 'the table never moved through this link' END
+        USING HINT = 'Stop the callers of the app, and let its jobs, workflows and timers finish. Then begin the '
+            'transaction with: SET LOCAL ropewalk.changes = ''stopped''';
+    END IF;
     WHILE link IS NOT NULL LOOP
         IF NOT is_locked AND (ignores_work OR unfinished = '') THEN
             PERFORM pg_advisory_xact_lock(hashtext(link), hashtext(own_name));
@@ -119,11 +131,11 @@ END;
 """
 """The block that waits until the app has no unfinished work, locks the table for `link.take_back`, and waits again.
 
-It finds the schema that `link_schema` names.
+The app closes only the tables that have moved through this database's link.
+The block finds the schema that `link_schema` names.
 """
 
-ASSERT_COMPLETE_BODY: Final = f"""
-DECLARE
+_ASSERT_COMPLETE: Final = f"""
     began timestamptz;
     needed timestamptz;
     versions text := format('SELECT {ROW_VERSIONS} FROM %s', mirrored);
@@ -173,14 +185,19 @@ def guard_body(app: str, columns: Mapping[str, Sequence[str]], read_only_oids: S
     return _GUARD.format(columns=quote(listed), read_only=f"'{{{oids}}}'", app=quote(app), edits=EDITS, guard=GUARD)
 
 
-def functions_sql(schema: str, body: str) -> str:
+def assert_complete_body(moved: Collection[str]) -> str:
+    """Return the source of `ASSERT_COMPLETE`, given the tables that have moved from PostgreSQL."""
+    return f"DECLARE moved jsonb := {quote(msgspec.json.encode(sorted(moved)).decode())};{_ASSERT_COMPLETE}"
+
+
+def functions_sql(schema: str, body: str, check_body: str) -> str:
     """Return the script that defines the triggers' function, and the check for users who take a table back."""
     return (
         f"CREATE OR REPLACE FUNCTION {GUARD}() RETURNS trigger LANGUAGE plpgsql "
         f"SET search_path = pg_catalog, pg_temp AS {quote(body)};"
         f"CREATE OR REPLACE FUNCTION {ASSERT_COMPLETE}(mirrored regclass, timeout interval = '15 s') "
         f"RETURNS void LANGUAGE plpgsql SET search_path = {quoted_name(schema)}, pg_temp "
-        f"AS {quote(ASSERT_COMPLETE_BODY)}"
+        f"AS {quote(check_body)}"
     )
 
 

@@ -95,6 +95,8 @@ def test_a_take_back_closes_its_table_unless_it_rolls_back(team, app, tmp_path, 
         until_sync(lambda: team("SELECT 1 FROM pg_proc WHERE proname = '_ropewalk_assert_complete'"), every_s=0.05)
         until_sync(lambda: team("SELECT to_regclass('mirror.customer')") != [[None]], every_s=0.05)
         until_sync(lambda: len(team("TABLE mirror.customer")) == 2, every_s=0.05)
+        with pytest.raises(psycopg.Error, match="never moved"):
+            team("SELECT mirror._ropewalk_assert_complete('mirror.rental', '0 s')")
         with psycopg.connect(team.url) as session:
             take_back(session)
             moved.rename.enqueue_in(team.connection, 2, "linked")

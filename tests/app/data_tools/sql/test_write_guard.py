@@ -15,6 +15,7 @@ from tests.waiting import until_sync
 ROWS = "SELECT account, number, amount FROM entry ORDER BY 1, 2"
 INSERT = "INSERT INTO entry (account, number) VALUES ('z', 1)"
 WRITES = "UPDATE entry SET amount = 9", INSERT, "DELETE FROM entry", "TRUNCATE entry"
+STOPPED = "SET LOCAL ropewalk.changes = 'stopped'"
 
 
 @pytest.fixture
@@ -70,13 +71,20 @@ def test_a_role_that_may_only_write_rows_still_follows(billing, sql):
     assert len(sql(ROWS)) == 6
 
 
+def test_a_take_back_without_a_link_is_refused_unless_changes_are_declared_stopped(billing, sql):
+    billing.mirror(sql)
+    with pytest.raises(psycopg.Error, match=f"(?s)can't close entry.*no link.*{STOPPED}"):
+        sql("SELECT _ropewalk_assert_complete('entry', '0 s')")
+
+
 def test_a_table_is_complete_only_if_its_mirror_runs_and_it_has_stopped_changing(billing, sql):
     with billing.open_mirror(sql) as mirror, ThreadPoolExecutor(2) as pool:
         mirror.advance()
         with pytest.raises(psycopg.Error, match="stopped or behind"):
-            sql("SELECT _ropewalk_assert_complete('entry', '0.1 s')")
+            sql(f"{STOPPED}; SELECT _ropewalk_assert_complete('entry', '0.1 s')")
         busy, idle = (
-            pool.submit(sql, f"SELECT _ropewalk_assert_complete('{at}', '60 s')") for at in ("entry", "sample")
+            pool.submit(sql, f"{STOPPED}; SELECT _ropewalk_assert_complete('{at}', '60 s')")
+            for at in ("entry", "sample")
         )
         amounts = count(1)
 
@@ -99,7 +107,8 @@ def test_a_take_back_refuses_missing_values_and_unlinking_names_later_changes(bi
     with billing.open_mirror(sql) as mirror, ThreadPoolExecutor(2) as pool:
         until_sync(mirror.advance)
         whole, lacking = (
-            pool.submit(sql, f"SELECT _ropewalk_assert_complete('{at}', '60 s')") for at in ("entry", "sample")
+            pool.submit(sql, f"{STOPPED}; SELECT _ropewalk_assert_complete('{at}', '60 s')")
+            for at in ("entry", "sample")
         )
         until_sync(lambda: mirror.advance() and whole.done() and lacking.done(), every_s=0.1)
         assert whole.exception() is None
@@ -126,4 +135,4 @@ def test_the_functions_are_replaced_only_if_one_is_missing_or_outdated(billing, 
         sql(change)
         billing.mirror(sql)
         with pytest.raises(psycopg.Error, match="stopped or behind"):
-            sql("SELECT _ropewalk_assert_complete('entry', '0 s')")
+            sql(f"{STOPPED}; SELECT _ropewalk_assert_complete('entry', '0 s')")
