@@ -16,7 +16,7 @@ Checked by: tests/events/kafka/test_source.py, test_brokers.py, test_faults.py
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterator, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from functools import partial
 from typing import Any, Final, NoReturn
@@ -77,7 +77,8 @@ class TopicSubscription:
     `route` returns the command for a message, or no bytes to skip it. `processed` waits until the delivered commands
     have run, and a page has at most `page_limit` of them. `after` and `accept_missed` are as in `App.subscribe`.
     `while_connected` runs for as long as a consumer is open. It gets a function that reads the partitions' ends, and
-    one that waits until those are processed. `routed` is awaited before each delivery.
+    one that waits until those are processed. `fetched` is awaited before a page's messages are routed, and
+    `routed` before each delivery.
     """
 
     own: ServiceHandle
@@ -85,6 +86,7 @@ class TopicSubscription:
     route: Callable[[KafkaMessage], bytes]
     processed: Callable[[], Awaitable[None]]
     _: KW_ONLY
+    fetched: Callable[[Sequence[KafkaMessage]], Awaitable[None]]
     routed: Callable[[], Awaitable[None]]
     after: Mapping[str, int]
     accept_missed: bool
@@ -139,6 +141,7 @@ class TopicSubscription:
         if starts:
             await consumer.assign(starts)
         page = await consumer.read(self.page_limit)
+        await self.fetched([each for each in page if isinstance(each, KafkaMessage)])
         errors: dict[int, RopewalkError] = {}
         for fetched in page:
             if fetched.partition not in errors and (error := self._take(fetched)) is not None:

@@ -27,7 +27,7 @@ class Doubts(msgspec.Struct, frozen=True, omit_defaults=True):
     `lost` has the paths of fields that its source has renamed or dropped, each with the member that seems to stand
     for it, if that is the evidence. It has had the source's migrations in `converted`, and lacks the `unconverted`
     ones, unlike the subscriber's first event. If only a later release handles it, it `awaits` that: with its source
-    and kind, and the last release before.
+    or topic, its kind, and the last release before.
     """
 
     lost: dict[str, str] = {}

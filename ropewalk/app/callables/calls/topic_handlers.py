@@ -4,9 +4,9 @@ A message enters the inbox as an event does. One that can't be a call's argument
 their place, and fails when it runs. So it is a dead letter, and its partition goes on. It holds
 no later message, since no retry can help it.
 A tombstone whose handler may not take it has its place in the further member `$tombstone`, for the error.
-A message in which a field looks renamed has `doubts`.
+A message in which a field looks renamed has `doubts`, as has one whose handler a later release has only announced.
 
-Checked by: tests/events/kafka/test_handlers.py
+Checked by: tests/events/kafka/test_handlers.py, test_announced_kinds.py
 """
 
 import re
@@ -24,7 +24,13 @@ import msgspec
 
 from ropewalk.app.callables.calls.doubts import Doubts, split_doubts, with_doubts
 from ropewalk.app.callables.calls.event_fields import read_objects
-from ropewalk.app.callables.calls.event_handlers import event_reader, refuse_lost_fields
+from ropewalk.app.callables.calls.event_handlers import (
+    AwaitedHandler,
+    Subscriber,
+    event_reader,
+    is_deployed_by,
+    refuse_lost_fields,
+)
 from ropewalk.app.callables.calls.functions import Command, Function
 from ropewalk.app.callables.calls.member_check import MarkLog, MemberCheck
 from ropewalk.app.database.evolution.chain import Unconvertible
@@ -88,6 +94,30 @@ class TopicSource(NamedTuple):
     handlers: dict[str, Command[Any, Any]]
 
 
+class MessageForm(msgspec.Struct, frozen=True):
+    """The forms in which a handler takes the parts of a message. `key` and `value` name its parameters."""
+
+    command: str
+    key: str
+    value: str
+    attributes: list[str]
+    rule: RoutingRule
+    has_binary_key: bool
+    has_int_key: bool
+    has_binary_value: bool
+    takes_tombstones: bool
+    has_binary_headers: bool
+
+
+class AnnouncedKind(msgspec.Struct, frozen=True):
+    """A kind that is new in a release that has started when the last deployed one was `after`. This is stored."""
+
+    alias: str
+    kind: str
+    form: MessageForm
+    after: bytes
+
+
 def topic_source(
     topic: KafkaTopic, kinds: Sequence[str], after: Mapping[str, int], accept_missed: bool
 ) -> TopicSource:
@@ -134,13 +164,37 @@ def _check_handler(function: Callable[..., Any]) -> None:
         raise AppUsageError(f"{mistake} {', '.join(f'`{each}`' for each in _ATTRIBUTES)}.", where=line_of(function))
 
 
+def form_of(handler: Command[Any, Any]) -> MessageForm:
+    """Describe a topic's handler, so that a release without it can make its calls."""
+    parameters, codecs = handler.signature.parameters, handler.codecs
+    key, *others = [name for name, each in parameters.items() if each.kind is not each.KEYWORD_ONLY]
+    attributes = [name for name, each in parameters.items() if each.kind is each.KEYWORD_ONLY]
+    key_types = [*alternatives(codecs[key].type)]
+    value_types = [*alternatives(codecs[others[0]].type)] if others else []
+    return MessageForm(
+        handler.name,
+        key,
+        others[0] if others else "",
+        attributes,
+        hinted_rule(key, codecs[key], None),
+        has_binary_key=bytes in key_types,
+        has_int_key=int in key_types and str not in key_types,
+        has_binary_value=bytes in value_types,
+        takes_tombstones=not others or NoneType in value_types,
+        has_binary_headers="headers" in attributes and bytes in get_args(codecs["headers"].type),
+    )
+
+
 class MessageRouter:
     """The conversion of a topic's messages to entries of the inbox. `accepted_drops` are by handler."""
 
     def __init__(self, source: TopicSource, accepted_drops: Mapping[str, Collection[str]], marks: MarkLog) -> None:
-        self._topic = source.topic
+        self._topic, self._marks = source.topic, marks
+        self._announced: dict[bytes, AnnouncedKind] = {}
         self._readers = {
-            kind.encode(): _MessageReader(handler, accepted_drops[handler.name], source.topic.label, marks)
+            kind.encode(): _MessageReader(
+                form_of(handler), _checked_type(handler), accepted_drops[handler.name], source.topic.label, marks
+            )
             for kind, handler in source.handlers.items()
         }
         self._other = self._readers.get(ANY_KIND.encode())
@@ -148,6 +202,16 @@ class MessageRouter:
         """The kinds that have a handler, and have had no message."""
         self.skipped: Counter[bytes] = Counter()
         """The number of messages of the first kinds that have no handler."""
+
+    def may_skip(self, message: KafkaMessage) -> bool:
+        """Return True unless a message is sure to have a handler in this code."""
+        return self._other is None and (
+            message.headers.get(headers.TYPE) not in self._readers or is_structured(message)
+        )
+
+    def expect(self, announced: Sequence[AnnouncedKind]) -> None:
+        """Keep the messages of these kinds for a later release. Of two announcements, the later one counts."""
+        self._announced = {each.kind.encode(): each for each in announced if each.alias == self._topic.alias}
 
     def entry_for(self, message: KafkaMessage) -> bytes:
         """Return the inbox message that runs a message's handler, or no bytes if its kind has none."""
@@ -160,6 +224,9 @@ class MessageRouter:
         kind = message.headers.get(headers.TYPE, b"")
         reader, time_ns = self._readers.get(kind, self._other), _time_ns_of(message)
         self.unseen_kinds.discard(kind)
+        awaited = None if reader else self._announced.get(kind) or self._announced.get(ANY_KIND.encode())
+        if awaited is not None:
+            reader = _MessageReader(awaited.form, None, (), self._topic.label, self._marks)
         if reader is not None and not problem:
             try:
                 arguments = reader.arguments_for(message, time_ns, self._topic.name)
@@ -174,11 +241,13 @@ class MessageRouter:
             problem = problem or f"It lacks the header {headers.TYPE}, and all handlers name kinds."
             arguments = self._unreadable(message, problem)
         if self._topic.ordered_by == "key":
-            lane = reader.rule.key_of(arguments)
+            lane = reader.form.rule.key_of(arguments)
         else:
             lane = encode_key(f"{self._topic.label}/{message.partition}").hex()
         seed = with_time(self._identity_of(message), time_ns)
-        return InboxEntry(reader.command, msgspec.Raw(arguments), lane, seed=seed).encoded()
+        if awaited is not None:
+            arguments = with_doubts(arguments, Doubts(awaits=(awaited.alias, awaited.kind, awaited.after)))
+        return InboxEntry(reader.form.command, msgspec.Raw(arguments), lane, seed=seed).encoded()
 
     def _identity_of(self, message: KafkaMessage) -> bytes:
         label, source, id_ = self._topic.label, message.headers.get(headers.SOURCE), message.headers.get(headers.ID)
@@ -194,41 +263,35 @@ class MessageRouter:
         return with_content if len(with_content) <= KAFKA_MESSAGE_BYTES_MAX else msgspec.json.encode(members)
 
 
-class _MessageReader:
-    """The forms in which one handler takes the parts of a message."""
+def _checked_type(handler: Command[Any, Any]) -> Declared | None:
+    """Return the type of a handler's value, if it has fields with defaults."""
+    reader = event_reader(handler)
+    return reader.declared if reader and any(each.optional for each in read_objects(reader.declared)) else None
 
-    def __init__(self, handler: Command[Any, Any], accepted: Collection[str], label: str, marks: MarkLog) -> None:
+
+class _MessageReader:
+    """The conversion of messages to one handler's arguments. It looks for renamed members of the `checked` type."""
+
+    def __init__(
+        self, form: MessageForm, checked: Declared | None, accepted: Collection[str], label: str, marks: MarkLog
+    ) -> None:
+        self.form, self._checked = form, checked
         self._accepted, self._label, self._marks = accepted, label, marks
         self._checks: dict[bytes, MemberCheck] = {}
-        self._checked = None
-        """The value's type, if it has fields with defaults."""
-        if (reader := event_reader(handler)) and any(each.optional for each in read_objects(reader.declared)):
-            self._checked = reader.declared
-        parameters, codecs = handler.signature.parameters, handler.codecs
-        self.command = handler.name
-        self._key, *others = [name for name, each in parameters.items() if each.kind is not each.KEYWORD_ONLY]
-        self._value = others[0] if others else ""
-        self._attributes = [name for name, each in parameters.items() if each.kind is each.KEYWORD_ONLY]
-        self.rule: RoutingRule = hinted_rule(self._key, codecs[self._key], None)
-        key_types = [*alternatives(codecs[self._key].type)]
-        self._has_binary_key, self._has_int_key = bytes in key_types, int in key_types and str not in key_types
-        self._has_binary_value = bool(others) and bytes in alternatives(codecs[self._value].type)
-        self._takes_tombstones = not others or NoneType in alternatives(codecs[self._value].type)
-        self._has_binary_headers = "headers" in self._attributes and bytes in get_args(codecs["headers"].type)
 
     def arguments_for(self, message: KafkaMessage, time_ns: int, topic: str) -> bytes:
         """Return the handler's arguments, which are validated when it runs. Raises ValueError if there are none."""
         values: dict[str, object] = {}
         data = None
-        if message.value is None and not self._takes_tombstones:
+        if message.value is None and not self.form.takes_tombstones:
             values[_TOMBSTONE] = _place_of(message, topic)
-        values[self._key] = self._key_of(message.key)
-        if self._value:
-            is_json = message.value is not None and not self._has_binary_value
+        values[self.form.key] = self._key_of(message.key)
+        if self.form.value:
+            is_json = message.value is not None and not self.form.has_binary_value
             if is_json and is_structured(message):
                 raise ValueError("Its CloudEvent has another format than JSON. Annotate the value as `bytes`.")
-            values[self._value], data = _json_in(message.value or b"") if is_json else (message.value, None)
-        for name in self._attributes:
+            values[self.form.value], data = _json_in(message.value or b"") if is_json else (message.value, None)
+        for name in self.form.attributes:
             values[name] = self._attribute(name, message, time_ns)
         arguments = msgspec.json.encode(values)
         if len(arguments) > KAFKA_MESSAGE_BYTES_MAX:
@@ -249,7 +312,7 @@ class _MessageReader:
         return self._checks[kind]
 
     def _key_of(self, key: bytes | None) -> object:
-        if key is None or self._has_binary_key:
+        if key is None or self.form.has_binary_key:
             return key
         if _BINARY_KEY.match(key):
             raise ValueError(
@@ -259,11 +322,11 @@ class _MessageReader:
             text = key.decode()
         except UnicodeDecodeError:
             raise ValueError("Its key is not UTF-8. To take any key, annotate it as `bytes`.") from None
-        return int(text) if self._has_int_key and _INTEGER.fullmatch(text) else text
+        return int(text) if self.form.has_int_key and _INTEGER.fullmatch(text) else text
 
     def _attribute(self, name: str, message: KafkaMessage, time_ns: int) -> object:
         match name:
-            case "headers" if self._has_binary_headers:
+            case "headers" if self.form.has_binary_headers:
                 return message.headers
             case "headers":
                 return {name: value.decode(errors="backslashreplace") for name, value in message.headers.items()}
@@ -316,10 +379,11 @@ def _time_ns_of(message: KafkaMessage) -> int:
 
 def is_unreadable(call: Call) -> bool:
     """Return True for the call of a message that its handler couldn't take when it arrived."""
-    return call.arguments.startswith(_MARKED)
+    return split_doubts(call.arguments)[0].startswith(_MARKED)
 
 
 def run_topic_handler(
+    code: Subscriber,
     source: TopicSource,
     handler: Command[Any, Any],
     accepted_drops: Collection[str],
@@ -329,7 +393,15 @@ def run_topic_handler(
 ) -> bytes:
     """Run a message's handler, unless the message repeats one that has taken effect. No migration converts it."""
     arguments, doubts = split_doubts(call.arguments)
-    if is_unreadable(call):
+    if doubts.awaits:
+        kind, after = doubts.awaits[1:]
+        if (own := source.handlers.get(kind) or source.handlers.get(ANY_KIND)) is not handler:
+            if own is not None or is_deployed_by(code, after):
+                raise AwaitedHandler(f"The deployed code doesn't give it the messages {kind!r}.")
+            # The release that announced the kind was withdrawn, and a later one doesn't handle it.
+            transaction.commit()
+            return b"null"
+    if arguments.startswith(_MARKED):
         arguments = _tombstone_arguments(handler, msgspec.json.decode(arguments))
     identity, kept_s = without_time(transaction.seed), source.topic.deduplicate_s
     if kept_s and identity.startswith(_IDENTIFIED):

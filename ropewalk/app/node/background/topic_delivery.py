@@ -1,9 +1,9 @@
 """Delivers the messages of an app's Kafka topics to its inbox. Only an app that has one imports this.
 
-Checked by: tests/events/kafka/test_source.py
+Checked by: tests/events/kafka/test_source.py, test_announced_kinds.py
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from functools import partial
 
 from ropewalk.app.callables.calls.member_check import MarkLog
@@ -11,6 +11,7 @@ from ropewalk.app.callables.calls.topic_handlers import MessageRouter, TopicSour
 from ropewalk.app.callables.registry import Registry
 from ropewalk.app.node.background.event_delivery import wait_for_inbox
 from ropewalk.app.node.background.event_progress import tracking_progress
+from ropewalk.app.node.background.handler_announcements import announced_kinds
 from ropewalk.app.node.background.signal_backpressure import SignalBackpressure
 from ropewalk.core.attention import Finding
 from ropewalk.events.kafka.source import TopicSubscription
@@ -29,6 +30,10 @@ async def deliver_messages(code: Registry, source: TopicSource, node: Node) -> N
             positions.marks |= (await read_positions(inbox)).marks
         done_ns = await wait_for_inbox(node, handlers, done_ns)
         await backpressure.wait()
+
+    async def fetched(messages: Sequence[KafkaMessage]) -> None:
+        if any(map(router.may_skip, messages)):
+            router.expect(await announced_kinds(code, inbox))
 
     async def routed() -> None:
         if marks.new:
@@ -51,6 +56,7 @@ async def deliver_messages(code: Registry, source: TopicSource, node: Node) -> N
             source.topic,
             route,
             processed,
+            fetched=fetched,
             routed=routed,
             after=source.after,
             accept_missed=source.accept_missed,

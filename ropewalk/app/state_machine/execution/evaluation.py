@@ -594,7 +594,7 @@ class AppEvaluation:
             function = self.code.commands[call.name]
             if not call.stamp and call.name in self.code.topic_handlers:
                 source, accepted = self.code.topic_handlers[call.name], self.code.accepted_drops[call.name]
-                run = partial(run_topic_handler, source, function, accepted, call)
+                run = partial(run_topic_handler, self.code, source, function, accepted, call)
             elif is_enqueued and self._arrived_ns and is_event(self.code, call):
                 run = partial(run_handler, self.code, function, call, self._arrived_ns)
             else:
