@@ -14,7 +14,9 @@ from ropewalk.http import Problem
 from ropewalk.net.security.access_folder import OidcSettings
 
 GUIDE = (Path(__file__).parents[2] / "docs/operations/security.md").read_text()
-SETTINGS = {name: tomllib.loads(text)["oidc"] for name, text in re.findall(r"(?s)#### (\w+).*?```toml(.*?)```", GUIDE)}
+SETTINGS = {
+    name: tomllib.loads(text)["oidc"] for name, text in re.findall(r"(?s)#### (\w+).*?```toml(.*?)```", GUIDE)
+}
 TOKENS = {
     "Keycloak": {
         "aud": ["ropewalk", "account"],

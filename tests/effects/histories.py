@@ -73,7 +73,9 @@ def place(""",
 
 def sources(edits):
     """Return the book's two versions of its app."""
-    first, diff = re.findall(r"^```(?:python|diff) shop\.py\n(.*?)^```", CHAPTER.read_text(), re.DOTALL | re.MULTILINE)
+    first, diff = re.findall(
+        r"^```(?:python|diff) shop\.py\n(.*?)^```", CHAPTER.read_text(), re.DOTALL | re.MULTILINE
+    )
     old, new = ("\n".join(line[1:] for line in diff.splitlines() if line[0] != other) for other in "+-")
     assert old in first
     versions = {1: first, 2: first.replace(old, new)}

@@ -1,7 +1,6 @@
-"""The requests about a topic that wait for a broker: its partitions, their offsets, and commits to a group.
+"""The requests about a topic that wait for a broker: its partitions, and their offsets.
 
-They have a client of their own. A consumer's requests would queue behind its fetches, and its open commit would keep
-librdkafka from starting any fetch.
+They have a client of their own, since a consumer's requests would queue behind its fetches.
 
 Promise:    a request for offsets waits only for the leaders of its partitions.
 Checked by: tests/events/kafka/test_source.py, test_brokers.py
@@ -14,7 +13,6 @@ from contextlib import asynccontextmanager, suppress
 from typing import Any, Final, NamedTuple
 
 from confluent_kafka import (
-    ConsumerGroupTopicPartitions,
     IsolationLevel,
     KafkaError,
     KafkaException,
@@ -89,16 +87,6 @@ class TopicAdmin:
     async def end_offsets(self, partitions: Collection[int]) -> dict[int, int]:
         """Return the offset after each partition's last message, even if its transaction is open."""
         return await self._offsets(partitions, _LATEST, IsolationLevel.READ_UNCOMMITTED)
-
-    async def commit(self, group: str, positions: Mapping[int, int]) -> None:
-        """Store the partitions' next offsets in a consumer group."""
-        offsets = [TopicPartition(self._name, partition, offset) for partition, offset in positions.items()]
-        request = [ConsumerGroupTopicPartitions(group, offsets)]
-        [result] = await self._results(
-            self._client.alter_consumer_group_offsets(request, request_timeout=_REQUEST_S).values()
-        )
-        if error := next((each.error for each in result.topic_partitions if each.error), None):
-            raise self._thread.translated(error)
 
     async def _offsets(self, partitions: Collection[int], spec: OffsetSpec, level: IsolationLevel) -> dict[int, int]:
         if not partitions:

@@ -27,6 +27,7 @@ from ropewalk.core.mailbox import Delivery
 from ropewalk.errors import NotAccepted, Rejected, RopewalkError, sentence
 from ropewalk.events.kafka.admin import MissingTopic, TopicAdmin, TopicState, open_admin
 from ropewalk.events.kafka.consumer import Fetched, PartitionEnd, PartitionError, TopicConsumer, open_consumer
+from ropewalk.events.kafka.group import ConsumerGroup, open_group
 from ropewalk.events.kafka.headers import trace_in
 from ropewalk.events.kafka.position_store import PositionStore
 from ropewalk.events.kafka.positions import Position
@@ -123,9 +124,13 @@ class TopicSubscription:
                 await self._store.note_missing_topic()
                 raise
             await self._store.begin(len(state.leaders))
-            async with open_consumer(self.topic, group=self._group) as consumer, open_tasks() as tasks:
+            async with (
+                open_consumer(self.topic, group=self._group) as consumer,
+                open_group(self.topic, self._group) as group,
+                open_tasks() as tasks,
+            ):
                 tasks.create_task(self._watch(admin, state))
-                tasks.create_task(self._commit_to_group(admin))
+                tasks.create_task(self._commit_to_group(group))
                 tasks.create_task(self.while_connected(partial(self._read_ends, admin), self._wait_until))
                 while True:
                     await self._read_page(consumer)
@@ -273,14 +278,14 @@ class TopicSubscription:
             position.offset = oldest
         position.topic_id = position.topic_id or topic_id
 
-    async def _commit_to_group(self, admin: TopicAdmin) -> NoReturn:
+    async def _commit_to_group(self, group: ConsumerGroup) -> NoReturn:
         has_warned = False
         while True:
             await asyncio.sleep(_REFRESH_S)
             offsets = {number: each.processed for number, each in self._partitions.items() if each.processed >= 0}
             try:
                 if offsets:
-                    await admin.commit(self._group, offsets)
+                    await group.commit(offsets)
             except RopewalkError as error:
                 if not has_warned:
                     message = "The consumer group of %s is not updated, so Kafka's lag monitors are wrong. %s"

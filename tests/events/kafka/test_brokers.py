@@ -44,6 +44,24 @@ def test_a_lost_controller_and_coordinator_stops_only_its_own_partitions_which_a
     asyncio.run(main())
 
 
+def test_a_coordinator_that_returns_after_a_commit_has_timed_out_gets_the_newest_offset(brokers, caplog):
+    topic = brokers.topic()
+    brokers.set_leader(topic, 0, 2)
+    brokers.set_coordinator("ropewalk.reader", 1)
+    brokers.produce(topic, numbered("ada", [0]))
+    app = reader_of(topic)
+
+    async def main():
+        async with app.open("memory:"):
+            await until(lambda: brokers.committed(topic, "ropewalk.reader") == 1, every_s=0.3)
+            with brokers.down(1):
+                brokers.produce(topic, numbered("ada", [1]))
+                await until(lambda: "lag monitors are wrong" in caplog.text)
+            await until(lambda: brokers.committed(topic, "ropewalk.reader") == 2, every_s=0.3)
+
+    asyncio.run(main())
+
+
 def test_a_group_without_permission_stops_no_partition(mock, caplog):
     topic = mock.topic()
     mock.produce(topic, numbered("ada", [0]))
