@@ -40,7 +40,8 @@ _MEMBERS: Final = msgspec.json.Decoder(dict[str, msgspec.Raw])
 class RoutingRule(msgspec.Struct, frozen=True, array_like=True, dict=True):
     """An argument, and the `kind` of its value. If it is absent, the key is `default`.
 
-    With `field_names`, the value is the argument's field that has one of these names.
+    With `field_names`, the value is the argument's field that has one of these names. In a `VALIDATED` rule,
+    `retries` stores a checksum there.
     """
 
     parameter: str = ""

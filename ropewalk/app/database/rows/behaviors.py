@@ -68,6 +68,28 @@ def checksums_of(functions: Mapping[str, object]) -> dict[str, str]:
     return {name: checksum(describer.encode([function])).hex() for name, function in functions.items()}
 
 
+def validators_checksum(validators: Iterable[object], owner: type) -> str:
+    """Return a checksum of validators, which may be built in. Comments and mutable values don't count."""
+    describer = _Describer(owner, False, _expression_or_body_of)
+    # A deploy may have replaced the source files, and that must not stop a leader.
+    with suppress(Exception):
+        return checksum(describer.encode(map(_parts_of, validators)) + describer.builtin_names()).hex()
+    return ""
+
+
+def _parts_of(validator: Any) -> object:
+    """Return what determines a validator's result, in a form that `_Describer` reads."""
+    if inspect.ismethod(validator):
+        return _parts_of(validator.__func__)
+    if isinstance(validator, partial):
+        return _parts_of(validator.func), validator.args, tuple(sorted(validator.keywords.items()))
+    if _is_function(validator) or isinstance(validator, _GETTERS) or not callable(validator):
+        return validator
+    if isinstance(validator, type) or inspect.isroutine(validator):
+        return getattr(validator, "__qualname__", "")
+    return type(validator).__call__
+
+
 class _Constant(NamedTuple):
     """The description of a value that reaches no code, and so is the same wherever it is reached."""
 
@@ -106,6 +128,11 @@ class _Describer:
         """Walk from some functions, and return their description as JSON."""
         self._seen, self._guard = set(), _CycleGuard()
         return msgspec.json.encode(self._describe_all(functions, (), ""))
+
+    def builtin_names(self) -> bytes:
+        """After a walk, name the routines without Python code that it has reached, such as `str.lower`."""
+        routines = filter(inspect.isroutine, self._opaque.values())
+        return " ".join(sorted(getattr(each, "__qualname__", "") for each in routines)).encode()
 
     def settings(self) -> list[str]:
         """After the only walk, describe what its functions read from other objects and from the environment."""
@@ -295,6 +322,17 @@ def _body_of(function: Callable[..., object]) -> str:
             case [ast.FunctionDef(body=body) as node]:
                 return "\n".join(map(ast.unparse, body if ast.get_docstring(node) is None else body[1:]))
     return source_of(function)
+
+
+def _expression_or_body_of(function: FunctionType) -> str:
+    """Do as `_body_of`, and for a lambda leave out the code around it, which may be a whole command."""
+    code = function.__code__
+    if code.co_name == "<lambda>":
+        with suppress(OSError, SyntaxError):
+            nodes = ast.walk(ast.parse("".join(inspect.findsource(function)[0])))
+            lambdas = [each for each in nodes if isinstance(each, ast.Lambda) and each.lineno == code.co_firstlineno]
+            return "\n".join(map(ast.unparse, lambdas))
+    return _body_of(function)
 
 
 def _names_in(code: CodeType) -> Iterator[str]:

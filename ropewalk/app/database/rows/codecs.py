@@ -22,6 +22,7 @@ from typing import Any, Final, Union, cast, get_args, get_origin, get_type_hints
 
 import msgspec
 
+from ropewalk.app.database.rows.behaviors import validators_checksum
 from ropewalk.app.database.rows.classes import (
     RowClass,
     adapter_of,
@@ -50,6 +51,8 @@ _SERIALIZERS: Final = frozenset(
     ("serialization", "serialization_exclude", "serialization_exclude_if", "computed_fields")
 )
 """Keys of Pydantic's core schemas under which a value and its JSON may differ."""
+
+_TEXT_OPTIONS: Final = ("strip_whitespace", "to_lower", "to_upper")
 
 _MISFIT_OBJECT: Final = re.compile(rb'"\$ropewalk":"any",(?!"\$value":-?\d)')
 """A field whose value has another type than its annotation, unless that is a number."""
@@ -115,8 +118,7 @@ class Codec:
 
     def _inspect(self, parts: list[Any]) -> None:
         self.classes = [each for each in parts if _has_fields(each) and isinstance(each, type)]
-        schemas = [getattr(each, "__pydantic_core_schema__", {}) for each in self.classes]
-        nodes = list(_schema_nodes([schemas, getattr(self._adapter, "core_schema", {})], set()))
+        nodes = self._core_nodes()
         used, kinds = (
             {key for node in nodes for key in node if key != "default" and node[key]},
             {node["type"] for node in nodes},
@@ -164,6 +166,25 @@ class Codec:
         ]
         self.encodings = encodings_of(self.encoding_classes)
         """The encodings that the fields of its classes declare."""
+
+    def _core_nodes(self) -> list[dict[str, Any]]:
+        schemas = [getattr(each, "__pydantic_core_schema__", {}) for each in self.classes]
+        return list(_schema_nodes([schemas, getattr(self._adapter, "core_schema", {})], set()))
+
+    @cached_property
+    def validators_checksum(self) -> str:
+        """A checksum of the code and the options by which `load` may change a value."""
+        validators: list[object] = []
+        for node in self._core_nodes():
+            validators += [each for each in _TEXT_OPTIONS if node.get(each)]
+            if node["type"].startswith("function") and isinstance(node["function"], dict):
+                validators += [node["type"], node["function"]["function"]]
+        # Pydantic's schemas lack the hooks of classes, and the validators in msgspec's.
+        with suppress(TypeError):
+            for rules in (each.rules for each in self._stored.forms if isinstance(each, RecordForm)):
+                validators += [*rules.row_functions, *rules.constructors]
+                validators += [one for each in rules.validators.values() for one in each]
+        return validators_checksum(validators, self.classes[0] if self.classes else object)
 
     @cached_property
     def exact(self) -> RowCodec:

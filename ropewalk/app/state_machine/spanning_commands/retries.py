@@ -8,8 +8,13 @@ sends a call to another partition, the call locks its request id there before it
 
 So a leader with old code learns of the new rule before that is used, and asks back from then on.
 
+A `VALIDATED` rule is stored with a checksum of its argument's validators. Code with another checksum can't compute
+that rule's key, and so asks all partitions.
+
 Promise:    equal calls with one request id take effect once, whichever partitions they are sent to.
 Not given:  `key_reused` for another call with that id, if its home is another partition.
+            Noticing that a validator reads other settings or mutable values, or differs from that under 0.9.0.
+            The stored reply, if only an earlier validator can compute the call's key. The retry gets `key_reused`.
 Checked by: tests/app/state_machine/spanning_commands/test_routing.py
 """
 
@@ -87,7 +92,9 @@ class RuleHistory:
         if self._checked_ns and abs(time_ns - self._checked_ns) < _REFRESH_NS:
             return
         self._checked_ns, before = time_ns, self._routes
-        self._routes = _Routes({name: each.routing_rule for name, each in self._commands.items()})
+        self._routes = _Routes(
+            {name: self._with_checksum(name, each.routing_rule) for name, each in self._commands.items()}
+        )
         for name, uses in before.others.items():
             self._merge(name, uses)
         for name, rule in before.current.items():
@@ -136,8 +143,21 @@ class RuleHistory:
         current = self._routes.current.get(name)
         return [*([] if current is None else [(current, self._time_ns)]), *self._routes.others.get(name, ())]
 
+    def _with_checksum(self, name: str, rule: RoutingRule) -> RoutingRule:
+        """Put the checksum in `field_names`, which a node of 0.9.0 passes on and ignores in a `VALIDATED` rule."""
+        if rule.kind != VALIDATED:
+            return rule
+        return msgspec.structs.replace(rule, field_names=(self._checksum_of(name, rule.parameter),))
+
+    def _checksum_of(self, name: str, parameter: str) -> str:
+        codec = self._commands[name].codecs.get(parameter)
+        return "" if codec is None else codec.validators_checksum
+
     def _homes(self, rule: RoutingRule, call: Call) -> Collection[int]:
         if rule.kind == VALIDATED:
+            # A rule of 0.9.0 has no checksum. An upgrade alone must not make every call ask all partitions.
+            if rule.field_names and rule.field_names[0] != self._checksum_of(call.name, rule.parameter):
+                return range(count_of(self._partitions))
             key = self._commands[call.name].validated_key(call.arguments, rule)
         else:
             key = None if rule == _ANYWHERE else rule.key_of(call.arguments)

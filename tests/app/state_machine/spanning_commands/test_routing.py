@@ -1,18 +1,21 @@
 """Calls run near their rows, and a retry meets its reply whichever rule has routed it."""
 
 import asyncio
+import runpy
 from dataclasses import dataclass, field
 from datetime import date, timedelta
+from functools import partial
 from types import SimpleNamespace
 from typing import Annotated
 from uuid import UUID, uuid4
 
 import msgspec
 import pytest
-from pydantic import AfterValidator, BaseModel, Field
+from pydantic import AfterValidator, BaseModel, Field, StringConstraints
 
 from ropewalk import App, Refuse
 from ropewalk.app.database.limits import RESULT_BYTES_MAX
+from ropewalk.app.database.rows.codecs import Codec
 from ropewalk.app.database.store.keys import encode_key
 from ropewalk.app.database.store.overlay import Overlay
 from ropewalk.app.state_machine.spanning_commands import retries
@@ -131,6 +134,83 @@ def test_a_retry_meets_its_reply_after_deploys_that_change_its_home(versions, pa
                 test.restart(code.app)
             for number in range(deploys + 1):
                 assert pay_all(code, str(number)) == {str(number + 1)}
+
+
+def recased(text: str, *, lower: bool) -> str:
+    return text.lower() if lower else text
+
+
+def tidier(function):
+    class Tidier:
+        @classmethod
+        def tidy(cls, text: str) -> str:
+            return function(text)
+
+    return Tidier
+
+
+def validated(function):
+    return Annotated[str, AfterValidator(function)]
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        (validated(str.strip), LOWER),
+        (validated(tidier(str.strip).tidy), validated(tidier(str.lower).tidy)),
+        (validated(lambda text: text.strip()), validated(partial(recased, lower=True))),
+        (validated(partial(recased, lower=False)), validated(partial(recased, lower=True))),
+        (validated(str.strip), Annotated[str, StringConstraints(to_lower=True), AfterValidator(str.strip)]),
+    ],
+)
+def test_a_retry_meets_its_reply_after_a_deploy_that_changes_the_validator_of_its_key(before, after):
+    old, new = ledger("target", str, before), ledger("target", str, after)
+    with old.app.test(partitions=4) as test:
+        pay_all(old)
+        test.restart(new.app)
+        assert pay_all(new) == {"1"}
+
+
+@pytest.mark.parametrize("later", [("target", str, str), ("target", str, validated(str.upper)), ("source",)])
+def test_a_retry_does_not_run_again_if_no_code_can_compute_its_earlier_key(later):
+    old, new = ledger("target", str, LOWER), ledger(*later)
+    with old.app.test(partitions=4) as test:
+        pay_all(old)
+        test.restart(new.app)
+        for source, target in PAIRS:
+            with pytest.raises(Refuse, match="used before"):
+                new.pay.using(key=target).call_sync(source, target)
+
+
+RELEASE = """
+def tidy(text):
+    return text.strip()  {comment}
+
+def act(id: Annotated[str, AfterValidator(lambda text: tidy(text).{method}())]) -> int:
+    return {result}
+"""
+
+
+def test_only_a_change_of_a_validator_changes_its_checksum(tmp_path):
+    def checksum(comment="", method="lower", result=1):
+        (file := tmp_path / f"{uuid4().hex}.py").write_text(comment + RELEASE.format(**locals()))
+        names = runpy.run_path(str(file), {"Annotated": Annotated, "AfterValidator": AfterValidator})
+        return Codec(names["act"].__annotations__["id"]).validators_checksum
+
+    assert checksum() == checksum(comment="# New.\n", result=2) != checksum(method="upper")
+
+
+@pytest.mark.parametrize("has_checksums", [True, False], ids=["this release", "0.9.0"])
+def test_after_a_deploy_that_changes_no_validator_calls_ask_no_other_partition(has_checksums, monkeypatch):
+    old, new = (ledger("target", str, validated(lambda text: text.lower())) for _ in range(2))
+    if not has_checksums:
+        monkeypatch.setattr(RuleHistory, "_with_checksum", lambda _self, _name, rule: rule)
+    with old.app.test(partitions=4) as test:
+        pay_all(old)
+        monkeypatch.undo()
+        test.restart(new.app)
+        assert (pay_all(new), pay_all(new, "later")) == ({"1"}, {"2"})
+        assert spans(test, "pay") == 0
 
 
 def test_an_earlier_home_refuses_a_reused_key_and_is_forgotten_with_the_request_ids():
