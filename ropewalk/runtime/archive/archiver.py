@@ -580,9 +580,9 @@ def _check_owner(store: ArchiveStore, origins: Mapping[str, str], owners: Mappin
         if origin and known.get(name, origin) != origin:
             other_cause = "" if known[name] else ", or has its data from before a restore or split"
             raise Rejected(
-                f"{store.where} has other data of {name}: this node began empty{other_cause}. To get that data "
-                "back, run `ropewalk restore` into a new folder or namespace. To start over, archive to another "
-                "place."
+                f"{store.where} has other data of {name}: this node began empty{other_cause}. Check the folder or "
+                "URL in --engine. If that data is lost, run `ropewalk restore` into a new folder or namespace. To "
+                "start over, archive to another place."
             )
         # A common first record proves more: copies of data of 0.9.0 get different identities.
         is_related = bool(origin) and known.get(name) == origin

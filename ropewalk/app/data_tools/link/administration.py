@@ -168,6 +168,13 @@ async def read_moved_to_newer(url: str, app: str, state: LinkState, code: Regist
     return sorted(moved)
 
 
+async def has_served_data(url: str, app: str) -> bool:
+    """Return True if some data has used an app's link, and no operator has released it. Raises NotLinked."""
+    async with open_database(url) as database:
+        head = await LinkOutbox(database, link_schema(app)).read()
+    return bool(head.token) and not head.resumes
+
+
 async def read_taken_back(url: str, app: str, moved: Sequence[str]) -> list[str]:
     """Return the moved tables that PostgreSQL has again, if the link was removed after a take-back."""
     async with open_database(url) as database:

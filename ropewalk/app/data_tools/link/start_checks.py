@@ -87,8 +87,11 @@ def _is_running(link: StoredLink) -> bool:
 
 
 async def _check_current(machine: AppMachine, url: str) -> bool:
-    """Raise Rejected if a table has moved to newer data. Return False if one may have, and PostgreSQL can't tell."""
-    from ropewalk.app.data_tools.link.administration import read_moved_to_newer
+    """Raise Rejected if a table has moved to newer data, or if this data is new to a link that other data has used.
+
+    Return False if a table may have moved, and PostgreSQL can't tell.
+    """
+    from ropewalk.app.data_tools.link.administration import has_served_data, read_moved_to_newer
     from ropewalk.app.data_tools.link.outbox import NotLinked
 
     link, tables = stored_link(machine.store), machine.code.tables
@@ -97,6 +100,7 @@ async def _check_current(machine: AppMachine, url: str) -> bool:
     try:
         async with asyncio.timeout(_ANSWER_S):
             moved = await read_moved_to_newer(url, machine.name, LinkState(link), machine.code)
+            is_stranger = not link.cursor.token and await has_served_data(url, machine.name)
     except NotLinked:
         return True
     except (NotAccepted, Rejected, TimeoutError):
@@ -105,6 +109,11 @@ async def _check_current(machine: AppMachine, url: str) -> bool:
         raise Rejected(
             f"{machine.name} can't start: PostgreSQL has given {', '.join(moved)} to newer data than this, "
             f"which {'is an older copy' if link.cursor.token else 'is empty or was never linked'}. {OUTDATED}"
+        )
+    if is_stranger:
+        raise Rejected(
+            f"{machine.name} can't start: this data is empty or was never linked, but the database in --link is "
+            f"linked to other data of {machine.name}. {OUTDATED}"
         )
     return True
 

@@ -15,6 +15,7 @@ from ropewalk.app.data_tools.link.database import open_database
 from ropewalk.app.data_tools.link.outbox import LinkOutbox
 from ropewalk.app.data_tools.link.receiver import LinkReceiver
 from ropewalk.errors import NotAccepted
+from ropewalk.storage.local.shared_memory import SharedMemory
 from tests.app.data_tools.link.conftest import OUTBOX
 from tests.app.data_tools.link.rentals import rentals
 from tests.waiting import until_sync
@@ -286,7 +287,9 @@ def test_the_link_stops_after_a_restore_until_it_is_resumed(app, team, tmp_path,
         team("DELETE FROM ropewalk_link_rentals.state; INSERT INTO ropewalk_link_rentals.state TABLE earlier")
     app.rent.enqueue_in(team.connection, "a")
     assert "lost or repeated" not in caplog.text
-    with app.open(f"sqlite:{tmp_path}/{restored.split()[0] if 'app' in restored else 'data'}", link=team.url):
+    folder = tmp_path / ("app" if restored == "app" else "data")
+    # A cluster's start can't tell empty data from a lagging replica, and so is not refused.
+    with app.open(SharedMemory().engine() if restored == "empty app" else f"sqlite:{folder}", link=team.url):
         until_sync(lambda: ("Check the folder" if restored == "empty app" else "lost or repeated") in caplog.text)
         assert ("--resume" in caplog.text) == (restored != "empty app")
         assert team(f"SELECT kind FROM {OUTBOX}") == [["call"]]

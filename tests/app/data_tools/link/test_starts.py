@@ -26,6 +26,7 @@ from ropewalk.app.state_machine.followed_tables.messages import (
     stored_link,
 )
 from ropewalk.errors import Rejected, RopewalkError
+from ropewalk.storage.local.shared_memory import SharedMemory
 from tests.app.data_tools.link.conftest import OUTBOX
 from tests.app.data_tools.link.rentals import rentals
 from tests.app.test_export import run
@@ -144,6 +145,16 @@ def test_older_or_empty_data_does_not_start_after_a_move_until_it_is_chosen(team
     catch_up(team, team.link(moved, resume), f"sqlite:{tmp_path}/after")
     with pytest.raises(Rejected, match="older copy"), moved.open(f"sqlite:{tmp_path}/data", link=team.url):
         pass
+
+
+def test_empty_data_does_not_start_with_the_link_of_other_data_until_it_is_chosen(team, app, engine, tmp_path):
+    typo = f"sqlite:{tmp_path}/typo"
+    # A supervisor starts it again, when the folder exists.
+    for _ in range(2):
+        with pytest.raises(Rejected, match=r"is empty.*--engine.*--resume"), app.open(typo, link=team.url):
+            pass
+    catch_up(team, app, engine)
+    catch_up(team, team.link(app, resume), typo)
 
 
 def test_direct_commands_advance_the_link_and_a_failover_may_lose_that(team, moved, engine, caplog):
@@ -453,14 +464,15 @@ def test_an_earlier_schema_and_comment_still_work(team, app, tmp_path):
 
 
 @pytest.mark.usefixtures("engine")
-def test_an_empty_app_starts_no_mirror_until_it_has_the_link(team, app, tmp_path, monkeypatch, caplog):
+def test_an_empty_app_starts_no_mirror_until_it_has_the_link(team, app, monkeypatch, caplog):
     async def run_mirror(_, node, **__):
         tokens.extend(link.cursor.token for link in local_links(node))
         await asyncio.Event().wait()
 
     tokens = []
     monkeypatch.setattr("ropewalk.app.data_tools.sql.node_mirror.run_mirror", run_mirror)
-    with app.open(f"sqlite:{tmp_path}/typo", link=team.url, mirror=team.url):
+    # A cluster's start can't tell empty data from a lagging replica, and so is not refused.
+    with app.open(SharedMemory().engine(), link=team.url, mirror=team.url):
         until_sync(lambda: "linked to an app with other data" in caplog.text)
         team.link(app, resume)
         until_sync(lambda: tokens)

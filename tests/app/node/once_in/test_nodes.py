@@ -16,6 +16,7 @@ from ropewalk.app.data_tools.link import commit_pruning
 from ropewalk.app.errors import AppUsageError
 from ropewalk.errors import Failed
 from ropewalk.host.ports import claim_ports
+from ropewalk.storage.local.shared_memory import SharedMemory
 from tests import patient_httpx as httpx
 from tests.app.node.once_in import killed
 from tests.app.node.once_in.conftest import COMMITS, sales, sell, sell_once
@@ -274,7 +275,8 @@ def test_rows_go_30_days_after_their_work_can_no_longer_be_retried(sql, monkeypa
     sql(f"UPDATE {COMMITS} SET has_ended = true, check_at = now()")
     monkeypatch.setattr(commit_pruning, "_EVERY_S", 0.001)
     [port] = claim_ports(1)
-    with app.open("memory:", link=sql.url, port=port):
+    # A cluster's start can't tell empty data from a lagging replica, and so is not refused.
+    with app.open(SharedMemory().engine(), link=sql.url, port=port):
         until_sync(lambda: "other data" in httpx.get(f"http://127.0.0.1:{port}/health").text, every_s=0.05)
         order.call_sync("done")
     assert sql(f"SELECT count(*) FROM {COMMITS} WHERE has_ended") == [[4]]
