@@ -122,6 +122,7 @@ def announce(kind: str, van: str) -> None:
 
 async def ship(parcel: Parcel, now: datetime) -> None:
     shipment = {"epcs": [parcel.epc], "device": parcel.van, "to": {"lat": DOORSTEPS, "lon": LON, "metres": 500}}
+    shipment["departs"] = (now - timedelta(hours=2)).isoformat()
     await send(CARRIER, "PUT", f"/shipments/{parcel.order}", shipment, parcel.trace)
     await scan("packing", [parcel.epc], now - timedelta(hours=2), parcel.trace)
     await tell_shop(parcel, now, "shipped")

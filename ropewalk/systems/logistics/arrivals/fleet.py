@@ -69,7 +69,9 @@ class FleetRounds:
         if round_.drops:
             self._store(device, Vehicle(), replace(round_, late=None))
 
-    def follow(self, told: Told, received_ns: int, *, are_late: bool, ignores_loops: bool) -> None:
+    def follow(
+        self, told: Told, received_ns: int, *, are_late: bool, ignores_loops: bool, checks_lone_fixes: bool
+    ) -> None:
         """Advance the rounds of all devices in an event by their trusted fixes."""
         vehicles = pinned(self._state, VEHICLE)
         suspect = set(told.suspect)
@@ -82,7 +84,12 @@ class FleetRounds:
         for device, fixes in tracks.items():
             vehicle = cast(Vehicle, vehicles[VEHICLE + device])
             tracker = RoundTracker(
-                vehicle, partial(self.round_of, device), legs, self._with_range, ignores_loops=ignores_loops
+                vehicle,
+                partial(self.round_of, device),
+                legs,
+                self._with_range,
+                ignores_loops=ignores_loops,
+                is_lone_fix=checks_lone_fixes and len(fixes) == 1,
             )
             if are_late:
                 tracker.look_back(fixes, received_ns)

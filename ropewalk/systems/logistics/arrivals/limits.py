@@ -37,6 +37,12 @@ SILENT_MS: Final = 900_000
 CLOCK_ERROR_MS: Final = 60_000
 """How long before a shipment was planned a fix may seem to be, because of its device's clock."""
 
+BUFFERED_AGES_MS: Final = range(900_000, 7 * 86_400_000)
+"""The ages, when a shipment is planned, at which a fix that was uploaded alone comes from a tracker's buffer.
+
+A newer one may be from a slow clock, or from a trip that has just ended. An older one is from a recorded trip.
+"""
+
 HALT_MS: Final = 90_000
 """How long a vehicle must stand to reach a stop out of turn. Most red lights are shorter."""
 

@@ -11,6 +11,7 @@ A shipment with a `stop` is part of its device's delivery round instead: see `ro
 
 Pure:       no I/O, clock or randomness.
 Promise:    a shipment arrives once, with the first fix that is near enough, unless that arrival is withdrawn.
+Not given:  without `departs`, telling a recorded trip from a buffer that is uploaded in batches.
 Checked by: tests/systems/logistics/arrivals/test_service.py
 """
 
@@ -58,6 +59,7 @@ from ropewalk.systems.logistics.arrivals.messages import (
     WithdrawArrival,
     arrival_data,
 )
+from ropewalk.systems.logistics.arrivals.round_tracker import has_buffered_age
 from ropewalk.systems.logistics.arrivals.state import (
     FOLLOWED,
     PAST,
@@ -75,12 +77,13 @@ from ropewalk.systems.logistics.shipments.limits import FOLLOWED_MAX
 from ropewalk.systems.logistics.shipments.messages import DELETED, PLANNED, UNLOADED, IsFull, Place, Shipment
 from ropewalk.systems.logistics.tracks.messages import DEVICE_DELETED, FIXES, LATE_FIXES, Told
 
-VERSION: Final = 6
+VERSION: Final = 7
 """The version of the rules.
 
 In version 1, suspect fixes and standing time counted, and late fixes did not. Up to version 2, buffered fixes from
 before a shipment's departure counted. Up to version 3, stops were ignored. In version 4, loops counted for the pace.
-Up to version 5, a shipment beyond `FOLLOWED_MAX` evicted its device's oldest.
+Up to version 5, a shipment beyond `FOLLOWED_MAX` evicted its device's oldest. Up to version 6, a buffered fix that
+was uploaded alone could be an arrival.
 """
 
 _SCREENS: Final = 2
@@ -88,6 +91,7 @@ _HAS_DEPARTURES: Final = 3
 _HAS_ROUNDS: Final = 4
 _IGNORES_LOOPS: Final = 5
 _FOLLOWS_ALL: Final = 6
+_CHECKS_LONE_FIXES: Final = 7
 
 
 class _Named(msgspec.Struct, frozen=True):
@@ -135,14 +139,21 @@ def _apply_fixes(state: State, event: ReceivedEvent, version: int) -> Applied[Va
     if version < _SCREENS:
         return _follow(state, msgspec.structs.replace(told, suspect=()), event.time_ns, _forward)
     advance: Advance = _drive if event.kind == FIXES else _look_back
+    checks_lone_fixes = version >= _CHECKS_LONE_FIXES
     if version >= _HAS_DEPARTURES:
-        advance = partial(_after_departure, advance)
+        advance = partial(_after_departure, advance, checks_lone_fixes)
     applied: Applied[Value] = _follow(state, told, event.time_ns, advance) if has_trips else Applied(None)
     if not has_rounds:
         return applied
     writes = dict(applied.writes)
     rounds = FleetRounds(state, writes)
-    rounds.follow(told, event.time_ns, are_late=event.kind == LATE_FIXES, ignores_loops=version >= _IGNORES_LOOPS)
+    rounds.follow(
+        told,
+        event.time_ns,
+        are_late=event.kind == LATE_FIXES,
+        ignores_loops=version >= _IGNORES_LOOPS,
+        checks_lone_fixes=checks_lone_fixes,
+    )
     return Applied(None, writes, (*applied.effects, *rounds.events))
 
 
@@ -328,7 +339,9 @@ def _follow(state: State, told: Told, received_ns: int, advance: Advance) -> App
     return Applied(None, writes, events)
 
 
-def _after_departure(advance: Advance, trip: Trip, past: Past, fixes: Sequence[tuple[int, float]]) -> Trip:
+def _after_departure(
+    advance: Advance, checks_lone_fixes: bool, trip: Trip, past: Past, fixes: Sequence[tuple[int, float]]
+) -> Trip:
     """Advance a trip, but not by the fixes that its device had buffered before it."""
     if trip.departs_ms is not msgspec.UNSET:
         return advance(trip, past, [fix for fix in fixes if fix[0] >= trip.departs_ms])
@@ -337,6 +350,11 @@ def _after_departure(advance: Advance, trip: Trip, past: Past, fixes: Sequence[t
     if fixes and fixes[0][0] < planned_ms <= fixes[-1][0]:
         visits = [place for place, fix in enumerate(fixes) if fix[0] < planned_ms and fix[1] <= trip.to.metres]
         fixes = fixes[max(visits, default=-1) + 1 :]
+    elif checks_lone_fixes and len(fixes) == 1:
+        # Many trackers empty their buffer one fix a request.
+        [(time_ms, distance)] = fixes
+        if distance <= trip.to.metres and has_buffered_age(time_ms, trip.planned_ns):
+            return trip
     return advance(trip, past, fixes)
 
 

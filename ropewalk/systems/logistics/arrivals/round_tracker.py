@@ -20,6 +20,7 @@ from msgspec.structs import replace
 
 from ropewalk.systems.logistics.arrivals.estimates import Estimate, Made, Point, ahead_of
 from ropewalk.systems.logistics.arrivals.limits import (
+    BUFFERED_AGES_MS,
     CLOCK_ERROR_MS,
     ETA_CHANGE_MS_MIN,
     ETA_CHANGE_PERCENT_MIN,
@@ -74,7 +75,8 @@ class Vehicle(msgspec.Struct, frozen=True, tag="v", omit_defaults=True, gc=False
 class RoundTracker:
     """The changes that one event's fixes make to a vehicle, its round, and the `fleet`'s totals.
 
-    `with_range(now_ms, due_ms)` adds the likely range to an estimate.
+    `with_range(now_ms, due_ms)` adds the likely range to an estimate. `is_lone_fix` says that the event has only one
+    fix of the vehicle.
     """
 
     def __init__(
@@ -85,6 +87,7 @@ class RoundTracker:
         with_range: Callable[[int, int], Estimate],
         *,
         ignores_loops: bool,
+        is_lone_fix: bool,
     ) -> None:
         self.vehicle = vehicle
         self.fleet = fleet
@@ -94,6 +97,7 @@ class RoundTracker:
         self._read_round = read_round
         self._with_range = with_range
         self._ignores_loops = ignores_loops
+        self._is_lone_fix = is_lone_fix
         self._has_new_drops = False
 
     @cached_property
@@ -158,7 +162,9 @@ class RoundTracker:
         """Deliver all drops that a live fix reaches, and return the motion on the leg that follows."""
 
         def reached(drops: Sequence[Drop]) -> list[Drop]:
-            return [each for each in _around(motion, drops) if not _is_buffered(each, motion.time_ms, upload_end_ms)]
+            return [
+                each for each in self._near(motion, drops) if not _is_buffered(each, motion.time_ms, upload_end_ms)
+            ]
 
         count = len(self.arrivals)
         while True:
@@ -181,6 +187,17 @@ class RoundTracker:
             self._sample(motion)
         return motion
 
+    def _near(self, motion: Motion, drops: Sequence[Drop]) -> list[Drop]:
+        """Return the drops around a fix, except those whose plan it predates as a lone, buffered fix."""
+        near = _around(motion, drops)
+        if not self._is_lone_fix:
+            return near
+        return [
+            each
+            for each in near
+            if each.departs_ms is not None or not has_buffered_age(motion.time_ms, each.planned_ns)
+        ]
+
     def _is_clear(self, motion: Motion, route: Sequence[Drop]) -> bool:
         """Return whether no stop is within reach, and note how far the vehicle can move before one is."""
         # A metre less, since distances are rounded up.
@@ -197,9 +214,9 @@ class RoundTracker:
         ]
         # Before the newest arrival, another stop was the next one.
         is_current = late.time_ms >= self._round.reached_ms
-        if is_current and (drops := _around(late, at_next_stop(route))):
+        if is_current and (drops := self._near(late, at_next_stop(route))):
             self._deliver(drops, late.time_ms)
-        elif late.is_halted and (drops := _around(late, route)):
+        elif late.is_halted and (drops := self._near(late, route)):
             self._deliver(drops, late.anchor_ms)
         else:
             return False
@@ -292,6 +309,11 @@ def _covers(zone: Zone | None, point: Cartesian) -> bool:
 
 def _around(motion: Motion, drops: Sequence[Drop]) -> list[Drop]:
     return [each for each in drops if metres_apart(motion.point, each.point) <= each.metres]
+
+
+def has_buffered_age(time_ms: int, planned_ns: int) -> bool:
+    """Return whether a fix that was uploaded alone comes from a tracker's buffer, and predates a shipment."""
+    return planned_ns // 1_000_000 - time_ms in BUFFERED_AGES_MS
 
 
 def _is_buffered(drop: Drop, time_ms: int, upload_end_ms: int) -> bool:

@@ -252,3 +252,38 @@ def test_a_disorderly_day_agrees_with_the_oracle(seed: int) -> None:
         arrivals = {id_: street.ask(GetArrival(id_)) for id_ in oracle.shipments}
         assert {id_: each.arrived_ms for id_, each in arrivals.items() if each.arrived_ms} == oracle.arrived
         assert {id_ for id_, each in arrivals.items() if each.is_skipped} == oracle.skipped - {*oracle.arrived}
+
+
+@pytest.mark.parametrize("stop", [UNSET, 1])
+@pytest.mark.parametrize("minutes", [(-1_000, -990, -980), (-1_000, -980, -990)], ids=["in order", "late"])
+def test_a_visit_that_was_buffered_and_comes_alone_is_no_arrival(stop: Any, minutes: tuple[int, ...]) -> None:
+    street = Street("")
+    street.plan("a", 1, stop)
+    for index, minute in enumerate(minutes):
+        kind = LATE_FIXES if minute < max(minutes[: index + 1]) else FIXES
+        assert street.drive((minute, 1 if minute == -990 else 0), kind=kind) == ""
+    assert street.drive((5, 0)) + street.drive((10, 1)) == "a"
+    assert street.minute("a") == 10
+
+
+@pytest.mark.parametrize("stop", [UNSET, 1])
+@pytest.mark.parametrize(
+    ("fixes", "plan"),
+    [
+        pytest.param([(-1_000, 0), (-990, 1)], {}, id="one upload"),
+        pytest.param([(-20_000, 1)], {}, id="two weeks old"),
+        pytest.param([(-5, 1)], {}, id="just ended"),
+        pytest.param([(-990, 1)], {"departs": datetime(2025, 1, 1, tzinfo=UTC)}, id="with a departure"),
+    ],
+)
+def test_a_recorded_trip_arrives(stop: Any, fixes: list[tuple[float, float]], plan: dict[str, Any]) -> None:
+    street = Street("")
+    street.plan("a", 1, stop, **plan)
+    assert street.drive(*fixes) == "a"
+
+
+@pytest.mark.parametrize("stop", [UNSET, 1])
+def test_a_buffered_visit_in_an_old_record_is_still_an_arrival(stop: Any) -> None:
+    street = Street("")
+    street.plan("a", 1, stop)
+    assert ARRIVAL in [each.kind for each in street.apply(fixes_event([fix(-990, 1)]), version=6)]
