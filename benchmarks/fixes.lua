@@ -10,7 +10,7 @@ local uploads = tonumber(os.getenv("BENCH_UPLOADS"))
 local answer = os.getenv("BENCH_ANSWER")
 local vehicles, of_one = 5000, 10
 local line = '{"device":"van-%d","time":%.0f,"lat":%.5f,"lon":%.5f,"speed":%.1f,"heading":%d}\n'
-local query = "/?id=van-%d&timestamp=%.0f&lat=%.5f&lon=%.5f&speed=%.1f&bearing=%d"
+local query = "/?id=van-%d&timestamp=%.0f&lat=%.5f&lon=%.5f&speed=%.1f&speed_unit=kn&bearing=%d"
 -- What wrk asks for first it does not send.
 local sent = -1
 

@@ -15,6 +15,7 @@ from ropewalk.http import check_url, with_feed
 from ropewalk.storage import EventsKept
 from ropewalk.systems.logistics.arrivals.service import ARRIVALS, arrivals_with
 from ropewalk.systems.logistics.devices.mqtt import reports_of
+from ropewalk.systems.logistics.devices.names import SPEED_UNITS
 from ropewalk.systems.logistics.devices.routes import device_operations
 from ropewalk.systems.logistics.map.tiles import Tiles
 from ropewalk.systems.logistics.notices.service import NOTICES, notices_with
@@ -44,6 +45,7 @@ def logistics_with(
     elsewhere: Mapping[str, str] = NOBODY,
     mqtt: str = "",
     encoding: str | None = None,
+    speed_unit: str | None = None,
     events_kept: EventsKept = EVENTS_KEPT,
     accept_missed: bool = False,
     thresholds: Thresholds = THRESHOLDS,
@@ -64,19 +66,22 @@ def logistics_with(
     Fixes expire after `keep_tracks_days`, visits `keep_visits_days` after their end, and shipments
     `keep_shipments_days` after their last change; by default never.
 
-    `encoding` is that of trackers' queries and forms.
+    `encoding` is that of trackers' queries and forms. `speed_unit` (`mps`, `kmh`, `kn` or `mph`) is the unit of their
+    speeds, unless they state one or come from a recognized app.
 
     Raises Rejected if a name or URL is invalid, or if a stage subscribes to one that runs nowhere.
     """
     for days in (keep_tracks_days, keep_visits_days, keep_shipments_days):
         if days is not None and (type(days) is not int or not 1 <= days <= _KEPT_DAYS_MAX):
             raise Rejected(f"Invalid retention period {days!r}. Use 1 to {_KEPT_DAYS_MAX} whole days, or None.")
+    if speed_unit is not None and speed_unit not in SPEED_UNITS:
+        raise Rejected(f"Invalid speed_unit {speed_unit!r}. Use {', '.join(SPEED_UNITS)}.")
     known = {
         stage.service.name: stage
         for stage in (
             tracks_with(
                 partitions,
-                device_operations(encoding),
+                device_operations(encoding, SPEED_UNITS.get(speed_unit or "")),
                 runs=reports_of(mqtt) if mqtt else None,
                 thresholds=thresholds,
                 tiles=tiles,

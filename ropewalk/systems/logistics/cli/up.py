@@ -8,6 +8,7 @@ import click
 from ropewalk.cli import ServeOptions, encoding_option, partitions_option, reporting, run_services, serve_options
 from ropewalk.core import PARTITIONS_MAX
 from ropewalk.errors import Rejected
+from ropewalk.systems.logistics.devices.names import SPEED_UNITS
 
 
 @click.command()
@@ -28,6 +29,11 @@ from ropewalk.errors import Rejected
 )
 @click.option("--mqtt", metavar="mqtt://HOST:PORT", help="MQTT server to which OwnTracks apps report.")
 @encoding_option("The encoding of trackers' queries and forms")
+@click.option(
+    "--speed-unit",
+    type=click.Choice(list(SPEED_UNITS)),
+    help="Unit of speeds in queries and forms that state none, from unrecognized apps.  [default: store no speed]",
+)
 @click.option("--stages", metavar="NAME,NAME", help="Run only these stages of the pipeline.  [default: all]")
 @click.option(
     "--follow",
@@ -103,7 +109,7 @@ from ropewalk.errors import Rejected
 @serve_options(engine="sqlite:logistics-data")
 def logistics(
     *, partitions: int, arrival_partitions: int, notice_partitions: int,
-    mqtt: str | None, encoding: str | None, stages: str | None, elsewhere: tuple[str, ...],
+    mqtt: str | None, encoding: str | None, speed_unit: str | None, stages: str | None, elsewhere: tuple[str, ...],
     keep_days: int, keep_gb: int, accept_missed: bool, max_accuracy: int, max_speed: int, border: int,
     keep_tracks_days: int | None, keep_visits_days: int | None, keep_shipments_days: int | None,
     map_tiles: str | None, map_attribution: str | None, place: ServeOptions, as_json: bool,
@@ -128,6 +134,7 @@ def logistics(
             elsewhere=urls,
             mqtt=mqtt or "",
             encoding=encoding,
+            speed_unit=speed_unit,
             tiles=Tiles(map_tiles, map_attribution or "") if map_tiles else None,
             events_kept=EventsKept(keep_days * 86_400, keep_gb * 10**9),
             accept_missed=accept_missed,

@@ -1,6 +1,6 @@
 """The elements of devices' reports that change their meaning, but that are neither stored nor acted on.
 
-The elements of OsmAnd are also reported in the `attributes` of a position that Traccar forwards. Battery, motion,
+Drivers and networks are also reported in the `attributes` of a position that Traccar forwards. Battery, motion,
 activity, odometer and custom attributes are dropped without a warning. `hdop` and `hacc` don't count as an accuracy.
 
 Other messages of OwnTracks, such as `lwt`, `card` and `status`, are dropped without a warning. So are a location's
@@ -26,6 +26,11 @@ OnIgnored = Callable[[IgnoredElement, str], None]
 
 DRIVER: Final = IgnoredElement("OsmAnd", "driverUniqueId", "A fix belongs to its device, and no driver is stored.")
 NETWORK: Final = IgnoredElement("OsmAnd", "cell or wifi", "A report without lat and lon gives no fix.")
+UNITLESS_SPEED: Final = IgnoredElement(
+    "OsmAnd",
+    "speed of an unknown unit",
+    "The fix has no speed. Add speed_unit to the URL, or start with --speed-unit.",
+)
 
 _REGIONS: Final = IgnoredElement("OwnTracks", "waypoint", "The app's regions don't become geofences.")
 OWNTRACKS_TYPES: Final = {

@@ -1,11 +1,12 @@
 """OsmAnd's online tracking and Traccar's clients, as https://www.traccar.org/osmand/ describes them.
 
-    GET  /?id=van&lat=52.5&lon=13.4&timestamp=1700000000&speed=10         also as a form
+    GET  /?id=van&lat=52.5&lon=13.4&timestamp=1700000000&speed=10&speed_unit=kn    also as a form
     POST /  {"device_id": "van", "location": {"timestamp": …, "coords": {…}}}      metres a second
 
 The speed in a query is in knots for Traccar, but OsmAnd and GPSLogger send metres a second under the same name.
 `speed_unit` says which it is. Without it, those two apps are recognized by their usual URLs, which have `hdop` and a
-time in milliseconds or ISO 8601.
+time in milliseconds or ISO 8601. Traccar's clients are recognized by their fixed order of fields, with a time in
+seconds. Any other sender's speed has the node's unit, or is left out with a warning.
 
 Checked by: tests/systems/logistics/devices/test_formats.py
 """
@@ -25,7 +26,7 @@ from ropewalk.systems.logistics.devices.fields import (
     fix_of,
     number_in,
 )
-from ropewalk.systems.logistics.devices.ignored import DRIVER, NETWORK, OnIgnored, discard_ignored
+from ropewalk.systems.logistics.devices.ignored import DRIVER, NETWORK, UNITLESS_SPEED, OnIgnored, discard_ignored
 from ropewalk.systems.logistics.devices.marks import MARK_NAMES, OnAlarm, discard_alarm, report_alarm, with_doubt
 from ropewalk.systems.logistics.devices.names import KNOT, SPEED_UNITS, fields_named
 from ropewalk.systems.logistics.devices.traccar import fixes_in_forwarded
@@ -41,6 +42,11 @@ _OTHER_POSITION: Final = re.compile(
 """A part of an NMEA sentence, or a pair of coordinates."""
 _TIME_OF_APP: Final = re.compile(r"[0-9]{11,}$|[0-9-]{10}T")
 """The beginning of a time as OsmAnd or GPSLogger writes it."""
+_FIELDS_OF_TRACCAR: Final = re.compile(
+    "timestamp lat lon speed bearing altitude (?:accuracy )?batt"
+    "|lat lon timestamp accuracy (?:altitude )?speed (?:bearing )?batt"
+)
+"""The fields that Traccar's clients send in a query (before version 9), or in a form (Traccar's client SDK)."""
 
 
 class _Coords(msgspec.Struct):
@@ -82,11 +88,15 @@ def fixes_in_form(
     *,
     now_ms: int,
     encoding: str | None = None,
+    speed_unit: float | None = None,
     on_invalid: OnInvalid = _ignore,
     on_ignored: OnIgnored = discard_ignored,
     on_alarm: OnAlarm = discard_alarm,
 ) -> list[Fix]:
-    """Parse the OsmAnd fix in a form or query, if it has a valid position. Raises Problem (400) if unreadable."""
+    """Parse the OsmAnd fix in a form or query, if it has a valid position. Raises Problem (400) if unreadable.
+
+    `speed_unit`, in metres a second, applies if the query states no unit and its sender is not recognized.
+    """
     given = _given_in(body.strip(), encoding)
     if "timestamp" not in given or "lon" not in given:
         given = _with_usual_names(given)
@@ -108,12 +118,19 @@ def fixes_in_form(
             return []
         raise bad_request(f"Invalid position {place}. Send lat and lon in degrees.")
     speed = number_in(given.get("speed"))
+    if speed is not None:
+        unit = _speed_unit(given) or speed_unit
+        if unit is not None:
+            speed *= unit
+        elif speed > 0:
+            on_ignored(UNITLESS_SPEED, device)
+            speed = None
     fix = fix_of(
         device,
         _time_ms(given, now_ms),
         lat,
         lon,
-        speed=None if speed is None else speed * _speed_unit(given),
+        speed=speed,
         heading=number_in(given.get("bearing", given.get("heading"))),
         altitude=number_in(given.get("altitude")),
         accuracy=number_in(given.get("accuracy") or given.get("acc")),
@@ -139,11 +156,13 @@ def _with_usual_names(given: dict[str, str]) -> dict[str, str]:
     return {name: given[names[field]] for field, name in usual.items() if field in names} | given
 
 
-def _speed_unit(given: dict[str, str]) -> float:
-    """Return the unit of a query's speed, in metres a second."""
+def _speed_unit(given: dict[str, str]) -> float | None:
+    """Return the unit of a query's speed in metres a second, or None if the query does not show it."""
     name = given.get("speed_unit")
     if name is None:
-        return 1.0 if "hdop" in given and _TIME_OF_APP.match(given.get("timestamp", "")) else KNOT
+        if _TIME_OF_APP.match(given.get("timestamp", "")):
+            return 1.0 if "hdop" in given else None
+        return KNOT if _FIELDS_OF_TRACCAR.search(" ".join(given)) else None
     if name not in SPEED_UNITS:
         raise bad_request(f"Invalid speed_unit {name!r}. Use {', '.join(SPEED_UNITS)}.")
     return SPEED_UNITS[name]

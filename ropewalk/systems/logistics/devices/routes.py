@@ -55,6 +55,8 @@ _NDJSON: Final = "application/x-ndjson"
 _JSON_OBJECT: Final = re.compile(rb"[\xef\xbb\xbf\xfe\xff\0\s]*\{")
 """The beginning of a JSON report, which may have a byte-order mark."""
 
+_Parser = Callable[..., list[Fix]]
+
 _GROUP: Final = "devices"
 _TERMS: Final = (DEADLINE_PARAMETER, PRIORITY_PARAMETER)
 """The declared parameters of the device routes, all of them headers.
@@ -159,16 +161,16 @@ def _table_of(lines: Sequence[Line], now_ms: int) -> Table:
 # The HTTP routes at which devices report their fixes, each in its own format.
 
 
-async def _by_query(encoding: str | None, tracks: ServiceHandle, http: Request) -> Response:
+async def _by_query(parse_form: _Parser, encoding: str | None, tracks: ServiceHandle, http: Request) -> Response:
     if not http.scope["query_string"] and "text/html" in (header(http, b"accept") or ""):
         # Somebody looks at what is here.
         return RedirectResponse(service_link(http.scope, "/docs"))
     if problem := cross_site_problem(http.scope):
         raise problem
-    return await _report(tracks, http, fixes_in_form, http.scope["query_string"], encoding)
+    return await _report(tracks, http, parse_form, http.scope["query_string"], encoding)
 
 
-async def _by_body(encoding: str | None, tracks: ServiceHandle, http: Request) -> Response:
+async def _by_body(parse_form: _Parser, encoding: str | None, tracks: ServiceHandle, http: Request) -> Response:
     body, query = await body_of(http), http.scope["query_string"]
     if b'"_type"' in body and b'"uniqueId"' not in body:
         # An OwnTracks app whose URL lacks /pub, as Traccar has it.
@@ -179,11 +181,11 @@ async def _by_body(encoding: str | None, tracks: ServiceHandle, http: Request) -
     if body.lstrip().startswith((b"[", b"<", b"--")) and not is_in_query:
         raise bad_request("The body is neither a form nor a JSON object. To upload many fixes, use /fixes.")
     # If both have a name, the later one counts.
-    return await _report(tracks, http, fixes_in_form, body.strip() + b"&" + query, charset_of(http) or encoding)
+    return await _report(tracks, http, parse_form, body.strip() + b"&" + query, charset_of(http) or encoding)
 
 
 async def _report(
-    tracks: ServiceHandle, http: Request, parse: Callable[..., list[Fix]], content: bytes, encoding: str | None
+    tracks: ServiceHandle, http: Request, parse: _Parser, content: bytes, encoding: str | None
 ) -> Response:
     """Add the GPS fixes of a report, or list its fix as rejected if the device has marked it as not valid."""
     invalid: list[Fix] = []
@@ -289,14 +291,15 @@ _reporting: Final = partial(
 )
 
 
-def device_operations(encoding: str | None = None) -> Sequence[Operation]:
-    """Return the routes for devices. `encoding` is that of queries and forms."""
+def device_operations(encoding: str | None = None, speed_unit: float | None = None) -> Sequence[Operation]:
+    """Return the routes for devices. `encoding` and the default `speed_unit` are those of queries and forms."""
+    parse_form = partial(fixes_in_form, speed_unit=speed_unit)
     return (
         _reporting(
             method="GET",
             path="/",
             summary="Report a fix by id, lat, lon, timestamp, speed, bearing and altitude, as OsmAnd does",
-            handler=partial(_by_query, encoding),
+            handler=partial(_by_query, parse_form, encoding),
             answer={JSON: Added},
         ),
         _reporting(
@@ -304,7 +307,7 @@ def device_operations(encoding: str | None = None) -> Sequence[Operation]:
             path="/",
             summary="Report fixes in the JSON of Traccar's clients or its forwarding, or as a query or form like "
             "the GET",
-            handler=partial(_by_body, encoding),
+            handler=partial(_by_body, parse_form, encoding),
             body={JSON: dict},
             answer={JSON: Added},
         ),

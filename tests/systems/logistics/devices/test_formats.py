@@ -40,8 +40,8 @@ def test_a_time_in_nanoseconds_is_too_far_ahead_and_does_not_refuse_the_fix(time
     assert asked.time_ms > 10**15
 
 
-def test_osmand_sends_knots() -> None:
-    query = "deviceid=van&location=1.5,2.5&speed=10&bearing=90&altitude=-3&accuracy=4&hdop=1&batt=99"
+def test_a_query_has_all_fields_of_a_fix() -> None:
+    query = "deviceid=van&location=1.5,2.5&speed=10&speed_unit=kn&bearing=90&altitude=-3&accuracy=4&hdop=1&batt=99"
     [fix] = fixes_in_query(query, now_ms=NOW)
     assert fix == Fix("van", NOW, 1.5, 2.5, pytest.approx(5.14444, abs=1e-5), 90, -3, 4)
 
@@ -199,15 +199,31 @@ def test_lines_whose_times_would_be_lost_are_refused() -> None:
 @pytest.mark.parametrize(
     ("more", "speed"),
     [
-        ("timestamp=1401873011", 18.52),
+        ("timestamp=1401873011", None),
+        ("timestamp=1401873011000&altitude=4", None),
         ("timestamp=1401873011000&hdop=4", 36),
         ("timestamp=2014-06-04T09:10:11.000Z&hdop=1", 36),
         ("timestamp=1401873011&speed_unit=kmh", 10),
         ("timestamp=1401873011000&hdop=4&speed_unit=kn", 18.52),
     ],
 )
-def test_the_unit_of_a_speed_follows_the_sender(more: str, speed: float) -> None:
+def test_the_unit_of_a_speed_follows_the_sender(more: str, speed: float | None) -> None:
     [fix] = fixes_in_query(f"id=van&lat=1&lon=2&speed=36&{more}", now_ms=NOW)
+    assert fix.speed == pytest.approx(speed)
+
+
+@pytest.mark.parametrize(
+    ("fields", "speed"),
+    [
+        ("timestamp=1401873011&lat=1&lon=2&speed=36&bearing=0&altitude=3&accuracy=4&batt=9", 18.52),
+        ("lat=1&lon=2&timestamp=1401873011&accuracy=4&altitude=3&speed=36&bearing=0&batt=9&charge=false", 18.52),
+        ("lat=1&lon=2&timestamp=1401873011&accuracy=4&speed=36&batt=9", 18.52),
+        ("lat=1&lon=2&timestamp=2014-06-04T09:10:11Z&accuracy=4&altitude=3&speed=36&bearing=0&batt=9", None),
+        ("lat=1&lon=2&speed=0", 0),
+    ],
+)
+def test_only_traccars_clients_are_read_in_knots(fields: str, speed: float | None) -> None:
+    [fix] = fixes_in_query(f"api_key=k&id=van&{fields}", now_ms=NOW)
     assert fix.speed == pytest.approx(speed)
 
 

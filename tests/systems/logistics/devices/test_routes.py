@@ -201,3 +201,13 @@ async def test_each_alarm_is_a_public_event_once_even_without_a_position() -> No
             ("sos", "2026-01-01T09:10:13Z", None),
             ("tow", "2026-01-01T09:10:14Z", 1.5),
         ]
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("method", ["GET", "POST"])
+@pytest.mark.parametrize(("unit", "speed"), [(None, None), ("kmh", 10)])
+async def test_a_speed_without_a_unit_has_the_nodes_or_is_left_out_with_a_warning(method, unit, speed) -> None:
+    async with client_of(logistics_with(speed_unit=unit)) as (client, _):
+        response = await client.request(method, "/?id=van&lat=1&lon=2&timestamp=1700000000000&speed=36")
+        assert ("speed_unit" in response.headers.get("warning", "")) == (speed is None)
+        assert (await client.get("/position?device=van")).json().get("speed") == speed
