@@ -79,12 +79,20 @@ class MqttServer(NamedTuple):
         client = parts.path.strip("/") or client
         return MqttServer(parts.hostname, port, client, user, password, parts.scheme == "mqtts")
 
-    async def follow(self, topics: str, keep: MqttHandler, *, state: Callable[[str], None] = lambda _: None) -> None:
+    async def follow(
+        self,
+        topics: str,
+        keep: MqttHandler,
+        *,
+        state: Callable[[str], None] = lambda _: None,
+        has_run_before: bool = False,
+    ) -> None:
         """Subscribe to `topics` and pass all messages to `keep`, until cancelled. Reconnects automatically.
 
         `state` is called with the reason of each failure, and with an empty string when the subscription works.
+        With `has_run_before`, a warning is logged if the server has no session from an earlier process.
         """
-        report = _Report(f"{self.host}:{self.port}", state)
+        report = _Report(f"{self.host}:{self.port}", state, has_run_before=has_run_before)
         while True:
             try:
                 connection = await self._connect(report)
@@ -121,12 +129,13 @@ class MqttServer(NamedTuple):
 class _Report:
     """A logger of one subscriber's connection state. A repeated failure or server limit is logged once."""
 
-    def __init__(self, address: str, state: Callable[[str], None]) -> None:
+    def __init__(self, address: str, state: Callable[[str], None], *, has_run_before: bool) -> None:
         self._address = address
         self._state = state
         self._failure = ""
         self._limits: set[str] = set()
         self._has_subscribed = False
+        self._may_have_subscribed = has_run_before
 
     def failed(self, failure: str) -> None:
         """Log a connection failure, unless it repeats the previous one."""
@@ -143,7 +152,13 @@ class _Report:
                 "Turn on its persistence.",
                 self._address,
             )
-        self._has_subscribed = False
+        elif self._may_have_subscribed and not connack.has_session:
+            LOG.warning(
+                "The MQTT server %s has no session for this subscriber. If it has subscribed there before, the "
+                "messages since its last connection are lost. Turn on the server's persistence.",
+                self._address,
+            )
+        self._has_subscribed = self._may_have_subscribed = False
         if connack.session_s is not None and connack.session_s < SESSION_S:
             self._limit(
                 f"keeps the session for {connack.session_s} s, not {SESSION_S} s. Messages are lost if the "

@@ -11,6 +11,7 @@ from typing import Final
 
 from ropewalk.access import access_of
 from ropewalk.core import STALLED_S, Finding
+from ropewalk.errors import NotAccepted, OutcomeUnknown
 from ropewalk.host import now_ns
 from ropewalk.http import IgnoredElement, Problem
 from ropewalk.net import MqttHandler, MqttServer, Publish
@@ -51,9 +52,20 @@ def reports_of(url: str) -> Runs:
                 else:
                     reporter.clear()
 
-            await server.follow(TOPICS, keep_in(tracks), state=report)
+            await server.follow(TOPICS, keep_in(tracks), state=report, has_run_before=await _may_have_data(tracks))
 
     return follow
+
+
+async def _may_have_data(tracks: ServiceHandle) -> bool:
+    """Return False if no partition has ever published an event, as in a new system."""
+    try:
+        for partition in tracks.partitions:
+            if (await partition.read_events(None)).last:
+                return True
+    except (NotAccepted, OutcomeUnknown):
+        return True
+    return False
 
 
 def keep_in(tracks: ServiceHandle) -> MqttHandler:

@@ -76,3 +76,20 @@ async def test_the_operator_learns_of_a_region_that_is_ignored(caplog):
         await mqtt.keep_in(node.companions["tracks"])([message])
         assert ignored_notices((await client.get("/health")).json()) == ["OwnTracks waypoint"]
     assert "owntracks/ada/phone" in caplog.text
+
+
+@pytest.mark.parametrize("is_lost", [True, False])
+def test_a_session_that_is_lost_while_logistics_is_down_is_reported(is_lost: bool, tmp_path: Path, caplog) -> None:
+    async def receive(device: Device, name: str) -> None:
+        async with client_of(logistics_with(mqtt=server.url), engine=f"sqlite:{tmp_path}/data") as (client, _):
+            while not (await client.get(f"/position?device={name}")).is_success:
+                await asyncio.to_thread(device.publish, name, MESSAGE % 1_700_000_000)
+        device.close()
+
+    with mosquitto(tmp_path) as server:
+        asyncio.run(receive(Device(server.port), "owntracks/ada/phone"))
+        if is_lost:
+            server.kill()
+            server.start()
+        asyncio.run(receive(Device(server.port), "owntracks/ada/car"))
+    assert caplog.text.count("has no session") == is_lost
