@@ -70,7 +70,7 @@ _ARGUMENT_ROWS: Final = (
     ("[`together`](#together)", "", "", "none"),
 )
 
-_CODE: Final = re.compile(r"`[^`]*`|(--[a-z-]+|\b[a-z0-9]+:[/A-Z][/@A-Z]+|\b\w+_\w+)")
+_CODE: Final = re.compile(r"`[^`]*`|(--[a-z-]+|https://[a-z.]+[a-z]|\b[a-z0-9]+:[/A-Z][/@A-Z]+|\b\w+_\w+)")
 """Matches a flag, URL or identifier in a flag's help, unless it is already in backticks."""
 
 _STATED_DEFAULT: Final = re.compile(r" \(default: ([^)]*)\)")
@@ -104,12 +104,17 @@ def _section(name: str, option: Option) -> str:
 def _server_flags() -> str:
     listed = {"--engine", *(option.flag.partition("/")[0] for option in OPTIONS.values())}
     flags = [each for each in serve.params if isinstance(each, click.Option) and not each.hidden]
-    names = ", ".join(_code(each.opts[0]) for each in flags if each.opts[0] not in listed)
-    return (
+    introduction = (
         "## Only on the command line\n\nAn embedded app leaves its listener and its processes to your web server. So "
-        f"these flags of `ropewalk serve` have no keyword: {names}. "
+        "these flags of `ropewalk serve` have no keyword. "
         "The keywords `host` and `port` open a port for operators only.\n"
     )
+    return "\n".join([introduction, *(_flag_section(each) for each in flags if each.opts[0] not in listed)])
+
+
+def _flag_section(flag: click.Option) -> str:
+    default = "off" if flag.is_flag else f"`{flag.default}`" if flag.show_default else "not set"
+    return f"### `{flag.opts[0]}`\n\nDefault: {default}.\n\n{_markdown(flag.help or '')}\n"
 
 
 def _default(option: Option) -> str:

@@ -43,7 +43,10 @@ def reloading(command: Callable[..., None]) -> Callable[..., None]:
                 share_key()
             asyncio.run(_supervise(words_of(click.get_current_context(), but={"reload"})(0), Path.cwd()))
 
-    help_ = "For development: restart when a Python file in the current folder changes."
+    help_ = (
+        "For development: restart when a Python file in the current folder changes, except in hidden folders and "
+        "virtual environments. It can't be combined with --nodes or --workers."
+    )
     return click.option("--reload", is_flag=True, help=help_)(run)
 
 
