@@ -774,7 +774,7 @@ def _replacements(items: Iterable[_Sent], show: Callable[[int, _Loaded], None]) 
     for sent in items:
         show(sent.file, _Loaded())
         if not sent.kind:
-            yield Replacement(sent.where, _named(sent)[0], bytes(sent.content), sent.file)
+            yield Replacement(sent.where, _named(sent)[0], bytes(sent.content), sent.file, sent.url)
             continue
         for at, entry in enumerate(msgspec.json.decode(sent.content, type=Bundle).entry):
             if entry.request.method in _REPLACING:

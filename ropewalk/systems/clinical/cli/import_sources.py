@@ -28,7 +28,7 @@ from ropewalk.systems.clinical.machine.versions import is_version_id
 from ropewalk.systems.clinical.site.links import references_of, relinked, urls_of
 from ropewalk.systems.clinical.site.origins import ORIGIN_URL, Origin, content_checksum, origins_of, with_origins
 from ropewalk.systems.clinical.site.resources import UNPACKED_FOR
-from ropewalk.systems.clinical.site.same_record import contradicts, shows_one_record
+from ropewalk.systems.clinical.site.same_record import contradicts, has_uuid, shows_one_record
 
 _SOURCE: Final = re.compile("[A-Za-z0-9-]{1,27}")
 """The name of a source. With a dot and a UUID it fits an id."""
@@ -42,19 +42,23 @@ _STATUSES: Final = json_with(entry=[json_with(response=json_with(status=str))])
 
 
 class Replacement(NamedTuple):
-    """A write of the record `key` at a place of the input. `content` is empty for a patch or a deletion."""
+    """A write of the record `key` at a place of the input. `content` is empty for a patch or a deletion.
+
+    `url` is the resource's URL at its source, if the input has it.
+    """
 
     where: str
     key: str
     content: bytes
     file: int
+    url: str = ""
 
 
 class SourceCheck:
     """The check of an import's writes against the server's records.
 
-    `existing` are the keys that the server has, `clashes` the writes that would replace another source's record, and
-    `warning` says if the site is behind others.
+    `existing` are the keys that the server has, `clashes` the writes that would replace another source's record or
+    link to one, and `warning` says if the site is behind others.
     """
 
     def __init__(self, client: CommandClient, *, any_site: bool) -> None:
@@ -68,12 +72,38 @@ class SourceCheck:
         """The first file that has each record."""
         self._repeated: set[str] = set()
         """The records that several files have."""
+        self._links: dict[tuple[str, str], str] = {}
+        """The first place of each link in a new record, by the target's key and its URL at the source."""
 
     def run(self, writes: Callable[[], Iterable[Replacement]]) -> None:
         """Check the writes against the server, and against those of the other files."""
         self._check_stored(writes())
         if self._repeated and not self._is_named:
             self._check_repeated(writes())
+        self._check_links()
+
+    def _note_links(self, new: Replacement) -> None:
+        """Note a record's relative links, which mean records of the server that it came from."""
+        own = _LINK.fullmatch(new.url)
+        # The links in a document or message are to its own entries.
+        if self._is_named or own is None or not own[1] or own[2] == "Bundle":
+            return
+        for link in map(_LINK.fullmatch, references_of(new.content)):
+            if link and not link[1] and link[2] in RESOURCES and _ID.fullmatch(link[3]) and not has_uuid(link[3]):
+                key = f"{link[2]}/{link[3]}"
+                self._links.setdefault((key, own[1] + key), new.where)
+
+    def _check_links(self) -> None:
+        """Ask the server about the links' targets. One that the input has was compared with the stored one."""
+        links = ((key, url, where) for (key, url), where in self._links.items() if key not in self._files)
+        while batch := [*islice(links, PAGE_MAX)]:
+            responses = self._post(
+                [{"fullUrl": url, "request": {"method": "GET", "url": key}} for key, url, _ in batch]
+            )
+            for (_, _, where), response in zip(batch, responses, strict=True):
+                if "outcome" in response:
+                    text = response["outcome"]["issue"][0]["diagnostics"]
+                    self.clashes.append(f"{where}: {text} If both are one record, add it to this import.")
 
     def _check_repeated(self, writes: Iterable[Replacement]) -> None:
         last: dict[str, Replacement] = {}
@@ -92,6 +122,9 @@ class SourceCheck:
             responses = self._responses(batch, with_resources=False)
             taken = [each for each, response in zip(batch, responses, strict=True) if response["status"][:3] != "201"]
             self.existing.update(each.key for each in taken)
+            for each in batch:
+                if each.key not in self.existing:
+                    self._note_links(each)
             for each, response in zip(taken, self._responses(taken, with_resources=True), strict=True):
                 if "outcome" in response:
                     self.clashes.append(f"{each.where}: {response['outcome']['issue'][0]['diagnostics']}")

@@ -7,6 +7,9 @@ Each entry of the response has a status:
     304    it has or had the version that `ifMatch` and `ifModifiedSince` describe, so a copy of that came from here
     409    nothing shows that both are one record, or the caller may not read it, and so may confirm no guess
 
+An entry with a `fullUrl` asks about a link to that URL instead. It gets 409 if the record was imported only from
+other URLs and the caller may read it, and otherwise 200.
+
 Checked by: tests/systems/clinical/cli/test_import_sources.py
 """
 
@@ -46,6 +49,7 @@ class _Request(msgspec.Struct):
 class _Candidate(msgspec.Struct):
     request: _Request
     resource: Resource | None = None
+    fullUrl: str = ""
 
 
 class _Candidates(msgspec.Struct):
@@ -57,7 +61,7 @@ async def _check_import(caller: FhirRequest) -> Response:
     keys = [each.request.url for each in entries]
     caller.ask_for("$check-import")
     if caller.rights is not None:
-        for key in keys:
+        for key in (each.request.url for each in entries if not each.fullUrl):
             caller.rights.check(key.partition("/")[0], "u")
     await caller.reach_token()
     creators = dict(zip(keys, await creators_of(caller.service, keys), strict=True))
@@ -71,7 +75,13 @@ async def _check_import(caller: FhirRequest) -> Response:
             resource = entries[len(responses)].resource
             exists = bool(versions) and key not in hidden
             response: Resource = {"status": "200 OK" if exists else "201 Created"}
-            if exists and await _has_version(caller, entries[len(responses)].request, versions):
+            if url := entries[len(responses)].fullUrl:
+                response = {"status": "200 OK"}
+                is_readable = exists and key not in denied and (caller.rights is None or caller.rights.sees(key))
+                if is_readable and (other := await _other_origin(caller, key, versions, url)):
+                    compared.append(key)
+                    response = _conflict(f"It links to {url}, but the stored {key} came from {other}.")
+            elif exists and await _has_version(caller, entries[len(responses)].request, versions):
                 response = {"status": "304 Not Modified"}
             elif exists and resource is not None:
                 compared.append(key)
@@ -81,10 +91,7 @@ async def _check_import(caller: FhirRequest) -> Response:
                 else:
                     reason = await _other_source(caller, key, versions, resource, other_site, is_named=is_named)
                 if reason:
-                    response = {
-                        "status": "409 Conflict",
-                        "outcome": outcome([Problem("", "conflict", f"{key} {reason}.")]),
-                    }
+                    response = _conflict(f"{key} {reason}.")
             responses.append({"response": response})
     for patient in sorted({denied[key] for key in compared if key in denied}):
         await audit_denial(caller, patient)
@@ -92,6 +99,23 @@ async def _check_import(caller: FhirRequest) -> Response:
         await caller.check_consents(compared)
     await note(caller.service, caller.asked, compared)
     return fhir_response(caller.tagged({"resourceType": "Bundle", "type": "batch-response", "entry": responses}))
+
+
+def _conflict(text: str) -> Resource:
+    return {"status": "409 Conflict", "outcome": outcome([Problem("", "conflict", text)])}
+
+
+async def _other_origin(caller: FhirRequest, key: str, versions: Versions, url: str) -> str:
+    """Return a URL that a record was imported from, or "" if it has none, or any of its versions came from `url`."""
+    urls = _origin_urls(key, versions)
+    if url not in urls:
+        urls += _origin_urls(key, await earlier_versions(caller.service, key))
+    return "" if url in urls or not urls else urls[0]
+
+
+def _origin_urls(key: str, versions: Versions) -> list[str]:
+    origins = [origin for each in _resources(versions) for origin in origins_of(each)]
+    return [each.record for each in origins if each.record.endswith(f"/{key}")]
 
 
 async def _has_version(caller: FhirRequest, request: _Request, present: Versions) -> bool:

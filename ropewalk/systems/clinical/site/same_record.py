@@ -30,6 +30,11 @@ def has_same_origin(one: Resource, other: Resource) -> bool:
     return not urls[0].isdisjoint(urls[1])
 
 
+def has_uuid(id_: str) -> bool:
+    """Return True if no two sources can share an id."""
+    return _UUID.search(id_) is not None
+
+
 def is_equal(one: Resource, other: Resource) -> bool:
     """Return True if two resources differ at most in what servers and imports add to `meta`."""
     return one | {"meta": _source(one)} == other | {"meta": _source(other)}
@@ -45,7 +50,7 @@ def contradicts(one: Resource, other: Resource) -> bool:
 
 def shows_one_record(one: Resource, other: Resource) -> bool:
     """Return True if more than an id that two sources may use says that `one` is a version of the `other`."""
-    if _UUID.search(str(one.get("id"))) or has_same_origin(one, other):
+    if has_uuid(str(one.get("id"))) or has_same_origin(one, other):
         return True
     if _is_equal_once_linked(one | {"meta": None}, other | {"meta": None}):
         return True

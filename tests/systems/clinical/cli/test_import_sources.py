@@ -75,6 +75,32 @@ async def test_a_replacement_needs_more_than_an_equal_id(tmp_path: Path) -> None
         assert await imported(site, tmp_path, updates) == (0, 3, [])
 
 
+async def test_a_link_leads_to_no_record_that_came_from_another_server(tmp_path: Path) -> None:
+    def found_at(server: str, *resources: Json) -> list[Json]:
+        base = f"https://{server}.example/fhir"
+        entries = [{"fullUrl": f"{base}/{it['resourceType']}/{it['id']}", "resource": it} for it in resources]
+        return [{"resourceType": "Bundle", "type": "searchset", "entry": entries}]
+
+    ada = patient(identifier=[{"system": "urn:national", "value": "1"}])
+    async with open_site() as site:
+        await imported(site, tmp_path, found_at("north", ada))
+        code, loaded, [problem] = await imported(site, tmp_path, found_at("south", observation("a")))
+        assert (code, loaded, "came from https://north.example/fhir/Patient/1" in problem) == (1, 0, True)
+        assert await site.keys("Observation") == []
+        await site.put(patient("2"))
+        for lines, *options in (
+            (found_at("north", observation("b")),),
+            ([observation("c")],),
+            (found_at("south", observation("d", about="2")),),
+            (found_at("south", observation("e")), "--replace"),
+            (found_at("south", observation("e")),),
+            (found_at("south", observation("f"), ada),),
+            (found_at("south", observation("g")),),
+            (found_at("north", observation("h")),),
+        ):
+            assert (await imported(site, tmp_path, lines, *options))[::2] == (0, [])
+
+
 async def test_two_files_of_one_import_replace_no_record_of_each_other(tmp_path: Path) -> None:
     (south := tmp_path / "south.json").write_text(json.dumps(patient(name=[{"text": "B"}])))
     async with open_site() as site:
