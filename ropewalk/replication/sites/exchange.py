@@ -239,7 +239,7 @@ class Exchange:
         """Raise NotAccepted if the link to a site is cut, or this process is not the one that replicates."""
         if not self.acts:
             raise NotAccepted(
-                f"This node of {self.site} exchanges no changes now: it is starting, or another one does."
+                f"This node of {self.site} exchanges no changes now: it is starting or held, or another one does."
             )
         if site in self.closed:
             raise self._cut(site)

@@ -11,6 +11,7 @@ from ropewalk.errors import NotAccepted, OutcomeUnknown
 from ropewalk.net.resilience.outcomes import Unreachable
 from ropewalk.replication.sites.exchange import Exchange
 from ropewalk.replication.sites.limits import ANSWER_S
+from ropewalk.replication.sites.link_switches import links_beside
 from ropewalk.replication.sites.protocol import Call
 from ropewalk.runtime.service.handles import ServiceHandle
 
@@ -64,6 +65,8 @@ def relaying(exchange: Exchange, node: ServiceHandle) -> AbstractAsyncContextMan
 
 
 async def _request(exchange: Exchange, node: ServiceHandle, call: Call | None, deadline_s: float) -> _RelayReply:
+    if node.cluster.hold.is_held:
+        return await _handle_held(exchange, node, call)
     transport = node.cluster.switchboard
     if exchange.acts or transport is None:
         return await _handle(exchange, node, call)
@@ -86,6 +89,14 @@ async def _handle(exchange: Exchange, node: ServiceHandle, call: Call | None) ->
     exchange.check_open(exchange.site)
     await exchange.clock(node)
     return _RelayReply(sites=exchange.other_sites())
+
+
+async def _handle_held(exchange: Exchange, node: ServiceHandle, call: Call | None) -> _RelayReply:
+    """Answer without links. The other sites are those that the site would know right after a start."""
+    if call is not None:
+        raise NotAccepted(f"The data of {exchange.site} is held, so it calls no site before `ropewalk resume`.")
+    await exchange.clock(node)
+    return _RelayReply(sites={*exchange.other_sites(), *(await links_beside(node).keys()).keys})
 
 
 def _address(node: ServiceHandle) -> str:

@@ -5,8 +5,8 @@
 The state is stored (`storage.local.identity`), and only the processes of held data poll it. Each of them takes all
 steps, which are idempotent. So a resumption also works while no node runs, and survives a crash.
 
-Promise:    held data begins no background work. Resumed data begins none before its archive has disowned the
-            original.
+Promise:    held data begins no background work, except what its own reads need. Resumed data begins none before its
+            archive has disowned the original.
 Not given:  holding the timers inside a `Service`, which belong to its state.
 Checked by: tests/startup/test_copies.py, tests/cli/test_replaced_data.py, tests/app/test_restored_work.py
 """

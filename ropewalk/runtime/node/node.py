@@ -79,6 +79,7 @@ from ropewalk.runtime.service.extensions import (
     BEFORE_START,
     DEFINITIONS,
     DURING_PURGE,
+    FOLLOWS_WHILE_HELD,
     LEADER_TASK,
     MAY_BEGIN_EMPTY,
     NOTE_BACKUP,
@@ -513,9 +514,10 @@ async def _supervise(
     """Supervise a service's task: log its errors and restart it, without affecting anything else.
 
     If several processes run the service, only the leader of its first partition runs the task. It begins
-    once the data is not held.
+    once the data is not held, unless the service has `FOLLOWS_WHILE_HELD`.
     """
-    await own.cluster.hold.released.wait()
+    if not FOLLOWS_WHILE_HELD.of(own.service):
+        await own.cluster.hold.released.wait()
     name, loop, attention = own.name, asyncio.get_running_loop(), own.cluster.attention
     failing_since_ns: int | None = None
     with attention.reporting() as reporter:

@@ -147,6 +147,12 @@ DEFINITIONS: Final = ExtensionKey[Sequence[Definition]]("ropewalk.definitions", 
 ON_EVERY_NODE: Final = ExtensionKey[bool]("ropewalk.on_every_node", default=False)
 """True for a service whose partitions each node of a cluster keeps, however many nodes there are."""
 
+FOLLOWS_WHILE_HELD: Final = ExtensionKey[bool]("ropewalk.follows_while_held", default=False)
+"""True for a companion whose task also runs on held data, since reads need it.
+
+Before the task sends anything outside, it must wait for `cluster.hold.released`.
+"""
+
 INTERNAL_EVENTS: Final = ExtensionKey[frozenset[str]]("ropewalk.internal_events", default=frozenset())
 """Event kinds that a feature uses internally. Webhooks send them only if requested by name."""
 

@@ -9,6 +9,7 @@ Code that depends on these, and not on `runtime.node.node`, also works for a par
 Checked by: tests/runtime/test_handles.py
 """
 
+import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from functools import partial
@@ -275,12 +276,31 @@ class EventReader(Protocol):
         ...
 
 
+class HoldState(Protocol):
+    """The hold on restored or copied data: see `ropewalk.runtime.cluster.data_hold`."""
+
+    @property
+    def is_held(self) -> bool:
+        """True until the data is resumed."""
+        ...
+
+    @property
+    def released(self) -> asyncio.Event:
+        """An event that is set once the data is not held."""
+        ...
+
+
 class Peers(Protocol):
     """The processes that run the same services, this one included."""
 
     @property
     def attention(self) -> AttentionList:
         """This process's list of what needs an operator."""
+        ...
+
+    @property
+    def hold(self) -> HoldState:
+        """This process's view of the hold on its data."""
         ...
 
     @property

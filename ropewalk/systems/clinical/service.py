@@ -26,6 +26,7 @@ from ropewalk.runtime import (
     AFTER_PURGE,
     AT_SITE,
     BEFORE_PURGE,
+    FOLLOWS_WHILE_HELD,
     NOTE_BACKUP,
     Companion,
     Operation,
@@ -157,12 +158,13 @@ def _at_site(
 
     async def follow(node: ServiceHandle, own: ServiceHandle) -> None:
         async with open_tasks() as tasks:
-            tasks.create_task(links.follow(node, own))
             tasks.create_task(finder.follow(node))
-            tasks.create_task(SubscriptionSupervisor(node, site, finder).run())
             tasks.create_task(exports.run())
-            tasks.create_task(erase_daily(node, homes))
             tasks.create_task(finder.relay.serve(node, scope))
+            await node.cluster.hold.released.wait()
+            tasks.create_task(links.follow(node, own))
+            tasks.create_task(SubscriptionSupervisor(node, site, finder).run())
+            tasks.create_task(erase_daily(node, homes))
 
     return msgspec.structs.replace(
         extend(
@@ -177,7 +179,7 @@ def _at_site(
             *(_with_scope(each, scope) for each in audited),
             *(each for each in placed.operations if each.path not in _UNGUARDED),
         ],
-        followers=[msgspec.structs.replace(links, follow=follow), *registries],
+        followers=[Companion(extend(links.service, FOLLOWS_WHILE_HELD.to(True)), follow), *registries],
         panel=panel_of(finder, PEERS.of(placed)),
     )
 

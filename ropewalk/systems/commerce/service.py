@@ -18,7 +18,7 @@ from ropewalk.events.webhooks import with_webhooks
 from ropewalk.host import background_tasks
 from ropewalk.http import operations_of, with_companions, with_feed
 from ropewalk.replication.caches import Cached, with_edges
-from ropewalk.runtime import RISKS, Companion, ServiceHandle, extend
+from ropewalk.runtime import FOLLOWS_WHILE_HELD, RISKS, Companion, ServiceHandle, extend
 from ropewalk.systems.commerce.catalogue.availability import copy_availability
 from ropewalk.systems.commerce.catalogue.csv_routes import FILE_OPERATIONS
 from ropewalk.systems.commerce.catalogue.messages import Changed
@@ -69,7 +69,7 @@ def commerce_with(*, partitions: int = 1, kept_s: int = COMPLETED_KEPT_S) -> Ser
     """Return a shop whose stock has `partitions` partitions. Checkout sagas are retained for `kept_s`."""
     companions: list[Service | Companion] = [
         stock_of(partitions),
-        Companion(catalogue, _tend_catalogue),
+        Companion(extend(catalogue, FOLLOWS_WHILE_HELD.to(True)), _tend_catalogue),
         ledger_with(),
         keys,
     ]

@@ -90,6 +90,7 @@ async def open_site(
     strong: Sequence[str] = (),
     retired: Sequence[str] = (),
     subscriptions: bool = False,
+    copy: bool = False,
 ) -> AsyncIterator[Site]:
     service = at_site(
         clinical_with(index, origins=origins, strong=strong, retired=retired, subscriptions=subscriptions),
@@ -99,7 +100,7 @@ async def open_site(
     )
     service = msgspec.structs.replace(service, events_kept=kept or service.events_kept)
     async with (
-        open_node(service, engine or MemoryEngine()) as node,
+        open_node(service, engine or MemoryEngine(), copy=copy) as node,
         serving({service.name: node}, port=0) as url,
         httpx.AsyncClient(timeout=120.0) as http,
     ):

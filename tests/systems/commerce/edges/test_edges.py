@@ -67,6 +67,23 @@ def test_what_changes_in_the_catalogue_is_seen_at_an_edge_and_stock_is_never_cac
     asyncio.run(main())
 
 
+def test_a_held_shop_shows_what_is_sold_out() -> None:
+    async def main() -> None:
+        async with (
+            open_node(commerce, open_engine("memory:"), copy=True) as node,
+            serving(node, port=0) as url,
+            httpx.AsyncClient(base_url=url, timeout=30.0) as http,
+        ):
+            await http.post("/catalogue", content=f"{HEADINGS}bouquet,Roses,active,roses,35.00\n")
+
+            async def is_sold_out() -> bool:
+                return not (await http.get("/variants/roses")).json()["available"]
+
+            await until(is_sold_out)
+
+    asyncio.run(main())
+
+
 def test_what_sold_out_before_the_catalogue_followed_the_stock_is_shown(tmp_path: Path) -> None:
     async def main() -> None:
         idle = replace(commerce, followers=[Companion(each.service) for each in commerce.followers])
