@@ -422,6 +422,6 @@ def _with(name: str, key: str) -> str:
 
 def _ns(duration: float | timedelta) -> int:
     seconds = duration.total_seconds() if isinstance(duration, timedelta) else duration
-    if not 0 <= seconds <= WAIT_MAX_S:
+    if seconds is None or not 0 <= seconds <= WAIT_MAX_S:
         raise WorkflowUsageError(f"Can't wait for {seconds} s. Use 0 to {WAIT_MAX_S}.")
     return max(1, int(seconds * _S))

@@ -416,6 +416,7 @@ def synchronous() -> None:
         (lambda flow: flow.do(step, key="\udc80"), "is not valid Unicode", 0),
         (lambda flow: flow.do(step, pause_s=-1), "no negative time", 0),
         (lambda flow: flow.sleep(-1), "Can't wait for -1 s", 0),
+        (lambda flow: flow.wait("go", timeout_s=None), "Can't wait for None s", 0),
         (lambda flow: flow.wait("x", timeout_s=float("nan")), "Can't wait for nan s", 0),
         (lambda _: asyncio.Event().wait(), "waits for something else than `flow`", 0),
         (lambda _: timed(), "can't use asyncio's `time`", 0),
