@@ -244,7 +244,7 @@ class Flow:
                 the run occupies no worker.
                 Example: `await flow.do(poll_carrier, order, tries=20, pause_s=5)`
                 - An attempt that raises `RetryAfter` names its own pause.
-                - The option applies to the same steps as [`tries`](#tries).
+                - The option applies to the same steps as `tries`.
             after_archive: Delays each attempt of the step and its undo until the archive has the run's journal. See
                 `App.job`.
             **kwargs: The function's keyword arguments.
