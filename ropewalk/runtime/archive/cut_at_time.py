@@ -4,7 +4,7 @@ Records are added in the order of their times, and the longest causally closed p
 a message is known to be sent only from a stored cut or from the sender's receipt. So the result may be earlier than
 the time, but never earlier than the stored cut.
 
-Checked by: tests/runtime/archive/test_archive.py
+Checked by: tests/runtime/archive/test_archive.py, test_cut_at_time.py
 """
 
 import heapq
@@ -13,13 +13,13 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from ropewalk.core.chain import START, Head, Position, follow
+from ropewalk.core.chain import NO_CHECKSUM, START, Head, Position, follow
 from ropewalk.core.codec import VERSION_MAX, Kind, Stored, decode_record
 from ropewalk.core.consistent_cut import Reached, is_closed, known_logs
 from ropewalk.core.mailbox import Delivery, MailCounts, Receipt
 from ropewalk.runtime.archive.layout import Moment
 
-_EMPTY: Final = Reached(START, MailCounts({}, {}, {}))
+_EMPTY: Final = Reached(START, MailCounts({}, {}, {}), checksum=NO_CHECKSUM)
 
 
 def cut_at(time_ns: int, before: Moment, after: Moment, payloads: Mapping[str, Iterable[bytes]]) -> Moment:
