@@ -242,7 +242,7 @@ def test_a_table_that_is_stored_as_broken_is_not_read():
             await relay.copy_of(put(1, "a@example.org"))
             assert await code.emails.call() == {1: "a@example.org"}
             relay.machine.store.put(b"hb", rows[b"hb"])
-            with pytest.raises(NotAccepted, match="triggers are missing or disabled"):
+            with pytest.raises(NotAccepted, match="rows of Customer may be stale"):
                 await code.emails.call()
 
     run_virtual(main())
