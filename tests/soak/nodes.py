@@ -159,7 +159,8 @@ class Deployment:
         """Fail if a node has ended by itself, or has logged an error of the platform."""
         for node in self.nodes:
             log = node.log.read_text(errors="replace")
-            assert set(node.exit_codes) <= {-9}, (node.exit_codes, log[-3_000:])
+            # A fatal command may kill the child that opens the data before the workers start. That gives 137.
+            assert set(node.exit_codes) <= {-9, 137}, (node.exit_codes, log[-3_000:])
             for sign in (
                 "Fix the service's code and start",
                 "metrics have failed",
