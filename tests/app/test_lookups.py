@@ -64,7 +64,6 @@ def lookups(hint, stored, given, partitions):
         (int | str, 7, "7", 0),
         (Decimal, Decimal("-1.1"), "-1.10", 1),
         (str, "7", 7, 1),
-        (UUID, ID, 7, "invalid_key"),
         (str, str(ID), ID, 1),
         (UUID, ID, str(ID), 1),
         (UUID, ID, "new", 0),
@@ -83,6 +82,12 @@ def lookups(hint, stored, given, partitions):
 def test_all_lookups_agree(hint, stored, given, outcome, partitions):
     with lookups(hint, stored, given, partitions) as (count, ways):
         assert {way: count.call_sync(way) for way in ways} == dict.fromkeys(ways, outcome)
+
+
+def test_a_number_is_refused_for_a_uuid_except_by_a_computed_index_which_may_have_both():
+    with lookups(UUID, ID, 7, 3) as (count, ways):
+        outcomes = {way: count.call_sync(way) for way in ways}
+    assert outcomes == {**dict.fromkeys(ways, "invalid_key"), "computed": 0, "computed find": 0}
 
 
 @pytest.mark.parametrize(("stored", "given"), [("1", True), (DAY, NAIVE.replace(hour=9)), (AWARE, 1_806_537_600)])

@@ -101,7 +101,7 @@ def test_the_image_has_all_that_its_package_is_built_from_and_starts_what_there_
             *start[2:],
             "first_service:seats",
             "--access=/etc/ropewalk/access",
-            f"--engine=nats://a?folder=x&tls_cert={NATS_TLS}/tls.pem",
+            f"--engine=nats://a?folder=x&monitor=https://a:8222&tls_cert={NATS_TLS}/tls.pem",
         ],
         tmp_path / "node",
     )
