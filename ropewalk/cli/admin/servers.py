@@ -32,7 +32,9 @@ def remove_server(*, name: str, url: str, as_json: bool) -> None:
     """
 
     async def remove(folder: str) -> int:
-        engine = open_nats(f"{url}{'&' if '?' in url else '?'}folder={quote(folder)}")
+        # It appends to no log, so the servers' syncing needs no check.
+        unchecked = "" if "monitor=" in url else "&monitor=off"
+        engine = open_nats(f"{url}{'&' if '?' in url else '?'}folder={quote(folder)}{unchecked}")
         try:
             return await engine.remove_server(name)
         finally:

@@ -62,8 +62,8 @@ def test_the_first_release_is_replaced_but_not_joined(three_servers: LocalServer
     (tmp_path / "visiting.py").write_text(SERVICE)
 
     def words(name: str) -> list[str]:
-        engine = f"nats://{','.join(three_servers.addresses)}?monitor=off&folder={tmp_path / name}&name={name}"
-        return ["serve", "visiting:visited", "--engine", engine]
+        engine = f"nats://{','.join(three_servers.addresses)}?folder={tmp_path / name}&name={name}"
+        return ["serve", "visiting:visited", "--engine", engine + "&monitor=off" * (name == "new")]
 
     def program(folder: Path) -> dict[str, str]:
         return {"PYTHONPATH": os.pathsep.join([str(folder), str(tmp_path)])}
