@@ -59,3 +59,7 @@ def test_the_logs_of_the_stages_after_a_simulated_fix_with_an_alarm_replay() -> 
     replayed("places", "4-marks")
     replayed("notices", "4-marks")
     assert decode_value(replayed("arrivals", "6-marks").read(encode_value(GetArrival("a"))), Arrival).is_waiting
+
+
+def test_the_log_of_a_buffered_visit_replays_without_an_arrival() -> None:
+    assert decode_value(replayed("arrivals", "7-buffered").read(encode_value(GetArrival("a"))), Arrival).is_waiting
