@@ -85,6 +85,13 @@ REQUESTS = [
 ]
 
 
+@pytest.fixture(autouse=True)
+def without_global_telemetry(monkeypatch):
+    """Hide the providers that earlier tests have set for the process. With one, FastAPI routes every request."""
+    monkeypatch.setattr("opentelemetry.trace._TRACER_PROVIDER", None)
+    monkeypatch.setattr("opentelemetry.metrics._internal._METER_PROVIDER", None)
+
+
 def refuse() -> None:
     raise HTTPException(401)
 
