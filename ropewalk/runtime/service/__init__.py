@@ -1,1 +1,1 @@
-"""What a service is: its definition, extensions and operations, and the handles through which it is called."""
+"""The definition of a service, its extensions and operations, and the handles that call it."""

@@ -78,7 +78,7 @@ def validators_checksum(validators: Iterable[object], owner: type) -> str:
 
 
 def _parts_of(validator: Any) -> object:
-    """Return what determines a validator's result, in a form that `_Describer` reads."""
+    """Return a validator's function and bound arguments, or its name if it has no Python code."""
     if inspect.ismethod(validator):
         return _parts_of(validator.__func__)
     if isinstance(validator, partial):
