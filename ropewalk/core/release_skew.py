@@ -10,17 +10,14 @@ Checked by: tests/core/test_release_skew.py
 import re
 from typing import Final
 
-RELEASE: Final = "0.10"
+RELEASE: Final = "0.11"
 """The release that this source is, or will become. It is raised right after a release, long before the package's
 version. Patch releases share it."""
 
-PREVIOUS_RELEASE: Final = "0.9"
+PREVIOUS_RELEASE: Final = "0.10"
 
-UNREPORTED_RELEASE: Final = "0.9"
-"""The last release that reports none. A process without a report has this one, or an earlier one."""
-
-EARLY_RELEASE: Final = "0.8 or earlier"
-"""What is known of a process that has proved to be older than that."""
+UNREPORTED_RELEASE: Final = "0.9 or earlier"
+"""What is known of a process that reports no release."""
 
 _NUMBERS: Final = re.compile(r"([0-9]{1,6})\.([0-9]{1,6})")
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from ropewalk.core.release_skew import EARLY_RELEASE, PREVIOUS_RELEASE, RELEASE, skew_problem
+from ropewalk.core.release_skew import PREVIOUS_RELEASE, RELEASE, UNREPORTED_RELEASE, skew_problem
 
 MAJOR, MINOR = map(int, RELEASE.split("."))
 NEXT, TOO_NEW, TOO_OLD = (f"{MAJOR}.{MINOR + step}" for step in (1, 2, -2))
@@ -21,7 +21,7 @@ def test_neighbouring_releases_are_accepted(release):
     assert skew_problem(release, "b", "a") == ""
 
 
-@pytest.mark.parametrize("release", [TOO_OLD, EARLY_RELEASE, "0.2", "nonsense"])
+@pytest.mark.parametrize("release", [TOO_OLD, UNREPORTED_RELEASE, "0.2", "nonsense"])
 def test_an_older_process_is_told_to_take_the_step_between(release):
     assert f"b runs {release}, and a runs {RELEASE}. Upgrade b to {PREVIOUS_RELEASE} first" in skew_problem(
         release, "b", "a"

@@ -7,10 +7,10 @@ import pytest
 from msgspec.structs import replace
 
 from ropewalk import open_node
-from ropewalk.core.release_skew import EARLY_RELEASE, RELEASE, UNREPORTED_RELEASE
+from ropewalk.core.release_skew import PREVIOUS_RELEASE, RELEASE, UNREPORTED_RELEASE
 from ropewalk.errors import Rejected
 from ropewalk.runtime.cluster import Cluster
-from ropewalk.storage.local.shared_memory import MemoryRpcTransport, SharedMemory
+from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual
 from tests.core.test_release_skew import NEXT, TOO_NEW
 from tests.runtime.test_handles import COUNTERS
@@ -28,9 +28,8 @@ class Nodes:
         return await self.stack.enter_async_context(open_node(COUNTERS, self.shared.engine()))
 
     def pose(self, node, release):
-        self.releases[node.cluster.name] = UNREPORTED_RELEASE if release == EARLY_RELEASE else release
-        if release == EARLY_RELEASE:
-            del node.cluster._rpc.note_handlers["risks"]
+        self.releases[node.cluster.name] = release
+        if release == UNREPORTED_RELEASE:
             node.cluster._gate._drain_too_old = lambda: asyncio.sleep(0)
 
 
@@ -52,7 +51,7 @@ async def releases_seen_by(node):
     return [each.release for each in await node.cluster.nodes()]
 
 
-@pytest.mark.parametrize("release", [UNREPORTED_RELEASE, NEXT])
+@pytest.mark.parametrize("release", [PREVIOUS_RELEASE, NEXT])
 def test_a_node_joins_a_neighbouring_release(run, release):
     async def body(nodes):
         nodes.pose(await nodes.open(), release)
@@ -63,7 +62,7 @@ def test_a_node_joins_a_neighbouring_release(run, release):
     run(body)
 
 
-@pytest.mark.parametrize(("release", "upgraded"), [(EARLY_RELEASE, "member-1"), (TOO_NEW, "member-2")])
+@pytest.mark.parametrize(("release", "upgraded"), [(UNREPORTED_RELEASE, "member-1"), (TOO_NEW, "member-2")])
 def test_a_node_refuses_to_join_a_distant_release_and_leaves_no_trace(run, release, upgraded):
     async def body(nodes):
         nodes.pose(first := await nodes.open(), release)
@@ -75,38 +74,12 @@ def test_a_node_refuses_to_join_a_distant_release_and_leaves_no_trace(run, relea
     run(body)
 
 
-@pytest.mark.parametrize(
-    "lost",
-    [
-        {"notes": {1, 2}},
-        {"notes": {1, 2, 3}, "members": {2, 3, 4}},
-        {"notes": {1, 2, 3}, "members": {3}},
-    ],
-    ids=["slow", "dead", "restarting"],
-)
-def test_a_node_whose_answers_are_missed_is_not_taken_for_an_old_one(run, monkeypatch, lost):
-    gather, asked = MemoryRpcTransport.gather, []
-
-    async def lossy(self, name, request, *, wait_s):
-        asked.append(name)
-        return [] if asked.count(name) in lost.get(name, ()) else await gather(self, name, request, wait_s=wait_s)
-
-    async def body(nodes):
-        nodes.pose(await nodes.open(), UNREPORTED_RELEASE)
-        monkeypatch.setattr(MemoryRpcTransport, "gather", lossy)
-        new = await nodes.open()
-        assert "notes" in asked
-        assert await add(new) == 1
-
-    run(body)
-
-
 def test_an_old_node_that_joins_later_is_drained_and_named_until_it_is_upgraded(run):
     async def body(nodes):
         old, new, _ = [await nodes.open() for _ in range(3)]
-        nodes.pose(old, EARLY_RELEASE)
+        nodes.pose(old, UNREPORTED_RELEASE)
         await until(lambda: old.cluster.is_drained and new.cluster.warnings, every_s=1)
-        assert await releases_seen_by(new) == [EARLY_RELEASE, RELEASE, RELEASE]
+        assert await releases_seen_by(new) == [UNREPORTED_RELEASE, RELEASE, RELEASE]
         assert (await new.cluster.nodes())[0].leading == []
         assert [(each.kind, each.subject) for each in new.cluster.attention.entries()] == [("release", "member-1")]
         nodes.pose(old, RELEASE)
@@ -119,7 +92,7 @@ def test_a_single_new_node_does_not_drain_an_old_cluster(run):
     async def body(nodes):
         new, *olds = [await nodes.open() for _ in range(3)]
         for old in olds:
-            nodes.pose(old, EARLY_RELEASE)
+            nodes.pose(old, UNREPORTED_RELEASE)
         await until(lambda: len(new.cluster.warnings) == 2, every_s=1)
         assert not any(old.cluster.is_drained for old in olds)
 

@@ -41,7 +41,6 @@ async def show(desk: Desk, _: Asked) -> Shown:
     """Return the page that lists all nodes."""
     picture = await desk.watch.look()
     leads, behind = _counts(picture)
-    # Only the membership can tell release 0.9 from earlier ones.
     releases = {each.node or each.name: each.release for each in desk.cluster.known_members}
     views = [
         NodeView(

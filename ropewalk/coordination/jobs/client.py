@@ -27,7 +27,7 @@ from ropewalk.coordination.jobs.schedules import SCHEDULES, Schedule
 from ropewalk.core.limits import DEADLINE_DEFAULT_S, DEADLINE_MAX_S
 from ropewalk.core.machine import NO_ID
 from ropewalk.core.partitioning import log_name
-from ropewalk.core.release_skew import EARLY_RELEASE
+from ropewalk.core.release_skew import UNREPORTED_RELEASE
 from ropewalk.errors import NotAccepted, OutcomeUnknown
 from ropewalk.host.tasks import open_tasks
 from ropewalk.http.companions import companion_of
@@ -156,8 +156,8 @@ async def may_be_paused(node: ServiceHandle, queue: str) -> bool:
 
 def check_poll(node: ServiceHandle, poll: Poll) -> None:
     """Raise Problem if a worker is too old, and NotAccepted if the data is held."""
-    if 0 < poll.reads < _FORM_OF_09:
-        check_worker_release(EARLY_RELEASE)
+    if 0 < poll.reads <= _FORM_OF_09:
+        check_worker_release(UNREPORTED_RELEASE)
     if isinstance(node, Node) and node.cluster.hold.is_held:
         raise NotAccepted("This data is held, so it gives no jobs to workers. See /health.", retry_after_s=5.0)
 

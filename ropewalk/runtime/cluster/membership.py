@@ -15,7 +15,7 @@ import msgspec
 
 from ropewalk.core.attention import AttentionEntry, distinct_entries
 from ropewalk.core.machine import Program
-from ropewalk.core.release_skew import EARLY_RELEASE, UNREPORTED_RELEASE
+from ropewalk.core.release_skew import UNREPORTED_RELEASE
 from ropewalk.errors import OutcomeUnknown, Rejected, RopewalkError
 from ropewalk.net.resilience.outcomes import Unreachable
 from ropewalk.runtime.cluster.region_distances import RegionDistances
@@ -100,10 +100,6 @@ class Member(msgspec.Struct, frozen=True):
     """The entries that are shown, but need no attention."""
     release: str = UNREPORTED_RELEASE
     """Its release of Ropewalk, such as "0.10"."""
-    reads_discards: bool = True
-    balances_services: bool = True
-    knows_fast_failover: bool = True
-    """Only nodes of release 0.9.0 read these three. Without them, they would take this node for an older one."""
 
     @property
     def leading(self) -> list[str]:
@@ -146,8 +142,6 @@ class Membership:
         """Each node that has responded in the last hour, with the time of its last response."""
         self.unresponsive: dict[str, Member] = {}
         """The processes that did not respond at the last lookup."""
-        self.early: set[str] = set()
-        """The processes that `release_gate` has found to be older than 0.9."""
 
     @property
     def silent(self) -> Sequence[Silent]:
@@ -179,7 +173,8 @@ class Membership:
 
         async def answering() -> dict[str, Member]:
             replies = await self._rpc.descriptions(wait_s=GATHER_S if wait_s is None else wait_s)
-            return {member.name: member for member in map(self._decoded, replies)}
+            members = [msgspec.json.decode(each, type=Member) for each in replies]
+            return {member.name: member for member in members}
 
         async def is_there(name: str) -> bool:
             try:
@@ -206,12 +201,6 @@ class Membership:
                 self._heard.pop(name, None)
         self.unresponsive = {name: member for name, (_, member) in self._heard.items() if name not in found}
         return found
-
-    def _decoded(self, description: bytes) -> Member:
-        member = msgspec.json.decode(description, type=Member)
-        if member.name in self.early and member.release == UNREPORTED_RELEASE:
-            return msgspec.structs.replace(member, release=EARLY_RELEASE)
-        return member
 
     async def _departed(self, found: Mapping[str, Member]) -> set[str]:
         """Return the processes of the ephemeral instances that did not respond, and have no lease."""

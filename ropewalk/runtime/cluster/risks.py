@@ -15,7 +15,6 @@ import msgspec
 
 from ropewalk.host.liveness import has_liveness_check
 from ropewalk.runtime.cluster import Cluster
-from ropewalk.runtime.cluster.release_gate import RISKS_TOPIC
 from ropewalk.runtime.service.extensions import ExtensionKey
 from ropewalk.runtime.service.service import Service
 from ropewalk.storage.local.memory import MemoryEngine
@@ -23,6 +22,8 @@ from ropewalk.storage.ports.engine import Engine
 
 if TYPE_CHECKING:
     from ropewalk.net.security.access_folder import AccessFolder
+
+_TOPIC: Final = "risks"
 
 _PUBLIC_ROLES: Final = frozenset({"guest", "monitor"})
 """The roles that read nothing private, and change nothing."""
@@ -142,12 +143,12 @@ def report_risks(
         ]
         return msgspec.msgpack.encode(Risks(risks, [cluster.node_name]))
 
-    cluster.note(RISKS_TOPIC, answer)
+    cluster.note(_TOPIC, answer)
 
 
 async def collect_risks(cluster: Cluster) -> Risks:
     """Return the risks of all nodes. One that several nodes share is listed once."""
-    answers = [msgspec.msgpack.decode(each, type=Risks) for each in await cluster.notes(RISKS_TOPIC, b"")]
+    answers = [msgspec.msgpack.decode(each, type=Risks) for each in await cluster.notes(_TOPIC, b"")]
     nodes_with: dict[Risk, set[str]] = defaultdict(set)
     for answer in answers:
         for risk in answer.risks:

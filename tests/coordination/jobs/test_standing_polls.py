@@ -258,7 +258,7 @@ def test_a_worker_finds_the_leader_among_followers_and_nodes_without_the_route()
     [
         ("ropewalk.http.clients.client.RELEASE", "0.2", "Upgrade the worker to"),
         ("ropewalk.http.clients.client.RELEASE", "0.99", "Upgrade the node to 0.99"),
-        ("ropewalk.coordination.jobs.worker.ACTIVATION_FORM", 11, "the worker runs 0.8 or earlier"),
+        ("ropewalk.coordination.jobs.worker.ACTIVATION_FORM", 12, "the worker runs 0.9 or earlier"),
     ],
 )
 async def test_a_worker_of_a_distant_release_is_refused_and_leases_nothing(monkeypatch, patched, value, remedy):

@@ -80,7 +80,7 @@ def test_the_first_release_is_replaced_but_not_joined(three_servers: LocalServer
             timeout=120,
             check=False,
         )
-        assert (refused.returncode, "old runs 0.8 or earlier" in refused.stderr) == (1, True), refused.stderr
+        assert (refused.returncode, "old runs 0.9 or earlier" in refused.stderr) == (1, True), refused.stderr
         assert add(old.url, "second") == 2
         old.process.terminate()
         assert old.process.wait() == 0

@@ -3,24 +3,13 @@
 Checked by: tests/app/test_event_contracts.py
 """
 
-from typing import Final
-
 from ropewalk.app.database.transactions.registered_readers import registration_call
 from ropewalk.app.node.admin.repair_calls import send_built_in
 from ropewalk.core.event_fields import Reads
 from ropewalk.core.machine import NO_ID
-from ropewalk.runtime.calls.inspections import Inspection
 from ropewalk.runtime.node.node import Node
-from ropewalk.runtime.partition.local import LocalPartition
 
 
 async def store_reads(node: Node, reader: str, reads: Reads) -> None:
     """Replace a reader's registration."""
     await send_built_in(node, registration_call(reader, reads), NO_ID, None)
-
-
-async def _answer(_: LocalPartition, __: None) -> None:
-    """Return nothing. A node of release 0.9.0 registers no reader unless the leader answers this."""
-
-
-_KNOWS_COMMAND: Final = Inspection("app.registers_readers", _answer, question=None, result=None)
