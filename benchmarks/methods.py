@@ -131,19 +131,19 @@ SUBJECTS: Final = (
     Subject(
         "More workers and nodes",
         "scale-out scale-out-queries scale-out-steps scale-out-nodes one-partition",
-        "Capacity ends where the busiest process has used its core. An *upper bound* is one worker's processor time "
-        "for a call, divided by that of the busiest of several processes, routers included. It is no rate: it leaves "
-        "out disks, waits, clients and NATS, and processes that share two cores form larger batches. "
-        "Each worker or node has one partition and "
-        "64 connections of wrk, and keys are random. Jobs are empty, and a workflow has a command and an empty step. "
-        "Independent servers are the control: they show what the method gives for perfect scaling. In the row "
-        "`one-partition`, three nodes share as many callers as the single worker has.",
+        "Capacity ends where the busiest process has used its core. An *upper bound* is an independent server's "
+        "processor time for a call, divided by that of the busiest of several processes, routers included. Both get "
+        "the same load in the same seconds, and all their clocks are slowed by as much as the shared cores slow "
+        "their code. All threads count, and each replica writes a checkpoint in the one measured round. A bound is "
+        "no rate: it leaves out the network, clients and the engine's servers. Each worker or node has one partition "
+        "and 128 callers, and keys are random. Jobs are empty, and a workflow has a command and an empty step. "
+        "Eight independent servers check the method, and should give 8. Real rates are on the real clock.",
     ),
     Subject(
-        "Clients and routers of several workers",
-        "scale-out-connect scale-out-router scale-out-callers",
-        "Bounds are as in the row `scale-out`. With `app.connect`, the same number of processes share the callers on "
-        "both sides. A router's own cost is for open connections, and TLS comes with an API key.",
+        "Other deployments of several processes",
+        "scale-out-connect scale-out-router scale-out-callers scale-out-small scale-out-postgresql scale-out-gains",
+        "Bounds are as in the row `scale-out`, and a *share* is a bound divided by the number of workers or nodes. "
+        "With `app.connect`, the independent server has such a client too. TLS comes with an API key.",
     ),
     Subject(
         "Optimistic workers",

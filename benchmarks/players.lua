@@ -29,9 +29,6 @@ function request()
    if is_query and sent > 0 then
       checksum = checksum + player
    end
-   if call == "query_by_get" then
-      return string.format("GET /queries/query?name=p%d HTTP/1.1\r\n%s\r\n", player, headers)
-   end
    local shape = call == "two_rows" and '{"name":"p%d","rival":"p%d"}' or '{"name":"p%d"}'
    local body = string.format(shape, player, math.random(players))
    if is_query then

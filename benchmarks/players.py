@@ -2,7 +2,10 @@
 
 from dataclasses import dataclass
 
+from benchmarks.capacity.slow_clock import inherited_clock
 from ropewalk import App, Flow
+
+CLOCK = inherited_clock()
 
 app = App("players")
 
@@ -70,13 +73,21 @@ def points() -> int:
     return sum(each.score for each in players)
 
 
+def count_end() -> None:
+    """Tell a benchmark of capacity that a piece of work has ended."""
+    if CLOCK is not None:
+        CLOCK.count_end()
+
+
 @app.job
-async def congratulate(name: str) -> None:
+async def congratulate(name: str) -> None:  # noqa: ARG001
     """Do nothing, so that only the platform's work is measured."""
+    count_end()
 
 
-async def announce(name: str) -> None:
+async def announce(name: str) -> None:  # noqa: ARG001
     """Do nothing, as a workflow's plain step."""
+    count_end()
 
 
 @app.workflow

@@ -1,136 +1,98 @@
-"""Upper bounds on the capacity of several processes, against that of one.
+"""Upper bounds on the capacity of several processes, against that of one, by the method of `benchmarks.capacity`."""
 
-Capacity ends where the busiest process has used its core. So a bound is one worker's processor time for a call,
-divided by that of the busiest of several, routers included. It is no rate: it leaves out disks and waits, and
-processes that share cores form larger batches. Deployments are loaded in turn.
-"""
-
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from statistics import median
-from typing import NamedTuple
 
+from benchmarks.capacity.loads import JOB, ONE_ROW, QUERY, QUERY_BY_GET, TWO_ROWS, WORKFLOW, Load
+from benchmarks.capacity.rounds import Capacity, measure
+from benchmarks.capacity.shapes import Shape
+from benchmarks.commits import baseline_tree
 from benchmarks.deployments import deploying
-from benchmarks.measures import FULL, PROCESSOR, Measure, Result, Setting
-from benchmarks.process_costs import Cost, Deployment
+from benchmarks.measures import Measure, Result, Setting
 from benchmarks.serving import CONNECTIONS
+from benchmarks.timed_calls import Deployment
 
-_ONE = "1 worker"
-_ROUTED = "8 workers with a router"
-_TWO_ROUTERS = "8 workers with two routers"
-_CONNECTED = "8 workers through app.connect in 4 processes"
+_RELEASE = "d38e3ce4"
+_WORKERS, _NODES = Shape("workers", 8), Shape("nodes", 6)
+_ROUTED, _TWO_ROUTERS = _WORKERS._replace(routers=1), _WORKERS._replace(routers=2)
+_COMMANDS = (ONE_ROW, TWO_ROWS, JOB, WORKFLOW)
 
+_AIMS = {"8 workers": 0.8 * 8, "6 nodes": 0.6 * 6}
+"""The aims of the loads that stay in one partition."""
 
-class _Kind(NamedTuple):
-    """A kind of call, and the number in a round."""
-
-    words: str
-    calls: int
-
-
-_KINDS = {
-    "one_row": _Kind("commands on one row", 24_000),
-    "two_rows": _Kind("commands on two random rows", 8_000),
-    "job": _Kind("commands that enqueue a job", 12_000),
-    "workflow": _Kind("commands that start a workflow", 3_000),
-    "query": _Kind("queries of one row", 24_000),
-    "query_by_get": _Kind("queries of one row by GET", 24_000),
+_GAINS: Mapping[Load, tuple[float, float]] = {
+    ONE_ROW: (1.1, 1.0),
+    QUERY: (1.15, 1.15),
+    JOB: (1.6, 1.2),
+    WORKFLOW: (1.6, 1.15),
 }
-_COSTLY = ("two_rows", "job", "workflow")
-"""The kinds that never get more than the usual number of rounds."""
-
-_TARGETS: Mapping[tuple[str, str], tuple[float, float]] = {
-    ("8 workers", "one_row"): (4, 6),
-    ("8 workers", "two_rows"): (1.2, 2.5),
-    ("8 workers", "job"): (3, 5),
-    ("8 workers", "workflow"): (3.5, 5),
-    (_ROUTED, "one_row"): (4.5, 6),
-    (_TWO_ROUTERS, "one_row"): (4.5, 6),
-    (_CONNECTED, "one_row"): (4, 6),
-    ("6 nodes with a router", "one_row"): (2.5, 4),
-}
-"""The required value of each bound, and its aim."""
-
-_Rounds = Mapping[str, list[Cost]]
+"""The required multiples of release 0.10.0's capacity, on workers and on nodes."""
 
 
 def run(setting: Setting) -> Result:
-    """Measure eight workers, eight independent servers as the control, and the real rate of two workers."""
+    """Measure eight workers, eight independent servers as a check of the method, and the real rate of two workers."""
+    measures = [
+        *bounds(setting, "8 workers", _WORKERS, _COMMANDS),
+        *bounds(setting, "8 workers with a router", _ROUTED, _COMMANDS),
+        *bounds(setting, "8 workers with two routers", _TWO_ROUTERS, [ONE_ROW]),
+        *bounds(setting, "8 independent servers", Shape("independent servers", 8), [ONE_ROW]),
+    ]
     with deploying(setting) as start:
-        main = {"8 workers": start.workers(8), _ONE: start.workers(1), _ROUTED: start.workers(8, routers=1)}
-        with deploying(setting) as briefly:
-            others = {
-                _TWO_ROUTERS: briefly.workers(8, routers=2),
-                "2 workers": briefly.workers(2),
-                "8 independent servers": briefly.independent(8),
-            }
-            rounds = _in_turn(setting, main | others, "one_row")
-        real_rate = _real_rate(rounds[_ONE], rounds.pop("2 workers"))
-        measures = [*_bounds(rounds, "one_row"), real_rate]
-        for call in _COSTLY:
-            rounds = _in_turn(setting, main, call)
-            measures += _bounds(rounds, call)
-            if call in ("job", "workflow"):
-                ceiling = 1e6 / _median(rounds["8 workers"]).busiest_us
-                measures.append(Measure(f"upper bound on 8 workers: {_KINDS[call].words}", "commands/s", ceiling))
-    return Result(measures)
+        ratio, rates = _real_rate(setting, start.workers(2), start.workers(1), "one_row", 24_000)
+    name = "an app's real rate with two workers, against one"
+    return Result([*measures, Measure(name, "times", ratio, must=1.2, aim=1.5, details=rates)])
 
 
 def run_queries(setting: Setting) -> Result:
     """Measure strong queries: against commands on one worker, and on eight workers."""
-    with deploying(setting) as start:
-        one = start.workers(1)
-        loads = {"GET": (one, "query_by_get"), "commands": (one, "one_row"), _ONE: (one, "query")}
-        loads |= {"8 workers": (start.workers(8), "query"), _ROUTED: (start.workers(8, routers=1), "query")}
-        loads[_TWO_ROUTERS] = start.workers(8, routers=2), "query"
-        rounds = loads_in_turn(setting, loads)
-    commands = rounds.pop("commands")
-    measures = [_query_cost("POST", rounds[_ONE], commands), _query_cost("GET", rounds.pop("GET"), commands)]
-    return Result([*measures, *_bounds(rounds, "query")])
+    command, post, get = measure(setting, _WORKERS, [ONE_ROW, QUERY, QUERY_BY_GET])
+    return Result(
+        [
+            query_cost("POST", post, command),
+            query_cost("GET", get, command),
+            bound("8 workers", QUERY, post),
+            *bounds(setting, "8 workers with a router", _ROUTED, [QUERY]),
+            *bounds(setting, "8 workers with two routers", _TWO_ROUTERS, [QUERY]),
+        ]
+    )
 
 
 def run_steps(setting: Setting) -> Result:
     """Measure two and four workers."""
     measures = []
-    with deploying(setting) as start:
-        plain = {_ONE: start.workers(1)} | {f"{count} workers": start.workers(count) for count in (2, 4)}
-        routed = {f"{count} workers with a router": start.workers(count, routers=1) for count in (2, 4)}
-        for call in "one_row", "query", *_COSTLY:
-            measures += _bounds(_in_turn(setting, plain if call in _COSTLY else plain | routed, call, 1 / 3), call)
+    for count in 2, 4:
+        measures += bounds(setting, f"{count} workers", Shape("workers", count), [QUERY, *_COMMANDS])
+        routed = Shape("workers", count, routers=1)
+        measures += bounds(setting, f"{count} workers with a router", routed, [ONE_ROW, QUERY])
     return Result(measures)
+
+
+def run_small(setting: Setting) -> Result:
+    """Measure two workers, as a quick check of a change."""
+    return Result(bounds(setting, "2 workers", Shape("workers", 2), [ONE_ROW, JOB, WORKFLOW]))
 
 
 def run_connected(setting: Setting) -> Result:
-    """Measure `app.connect` in four processes and in one. The single worker has as many clients as the eight."""
-    measures = []
-    with deploying(setting) as start:
-        one, eight = start.workers(1), start.workers(8)
-        for name, processes, share in (_CONNECTED, 4, 1), ("8 workers through app.connect", 1, 1 / 3):
-            both = {_ONE: start.connected(one, processes), name: start.connected(eight, processes)}
-            measures += _bounds(_in_turn(setting, both, "one_row", share), "one_row")
-    return Result(measures)
+    """Measure `app.connect` in four processes."""
+    name = "8 workers through app.connect in 4 processes"
+    return Result(bounds(setting, name, _WORKERS._replace(clients=4), [ONE_ROW, QUERY]))
 
 
 def run_callers(setting: Setting) -> Result:
     """Measure eight workers with four times the connections."""
-    with deploying(setting) as start:
-        eight = start.workers(8)
-        few, many = _in_turn(setting, {"512": eight, "2,048": eight._replace(connections=2_048)}, "one_row").values()
+    [few], [many] = (measure(setting, _WORKERS._replace(callers=each), [ONE_ROW]) for each in (64, 256))
     name = "8 workers, 2,048 connections against 512: a command's processor time"
-    return Result([Measure(name, "times", _ratio(many, few), False, aim=1, details=_details(many))])
+    return Result([Measure(name, "times", many.total_us / few.total_us, False, aim=1, details=many.details)])
 
 
 def run_router(setting: Setting) -> Result:
-    """Measure a router of eight workers, on connections that are already open."""
-    with deploying(setting) as start:
-        ways = {"plain HTTP": start.workers(8, routers=1), "TLS": start.workers(8, routers=1, has_tls=True)}
-        warm = {way: each._replace(lead_in=8 * each.connections) for way, each in ways.items()}
-        rounds = _in_turn(setting, warm, "one_row", 2 / 3)
+    """Measure a router of eight workers."""
     measures = []
-    for way, costs in rounds.items():
-        name, used_us = f"a router with {way}", _median(costs).router_us
-        workers = median(each.total_us / each.router_us - 1 for each in costs)
+    for way, has_access in {"plain HTTP": False, "TLS": True}.items():
+        [cost] = measure(setting, _ROUTED._replace(has_access=has_access), [ONE_ROW])
+        name, workers = f"a router with {way}", cost.total_us / cost.router_us - 1
         measures += [
-            Measure(f"{name}: its processor time for a command", "µs", used_us, False, details=_details(costs)),
+            Measure(f"{name}: its processor time for a command", "µs", cost.router_us, False, details=cost.details),
             Measure(f"{name}: the workers that it keeps busy with commands on one row", "workers", workers),
         ]
     return Result(measures)
@@ -138,99 +100,73 @@ def run_router(setting: Setting) -> Result:
 
 def run_nodes(setting: Setting) -> Result:
     """Measure three and six nodes on three NATS servers, against one worker on SQLite."""
-    with deploying(setting) as start:
-        clusters = {f"{len(each.servers)} nodes": each for each in start.clusters(3, 6)}
-        routed = {f"{name} with a router": start.routed(each) for name, each in reversed(clusters.items())}
-        plain = clusters | {_ONE: start.workers(1)}
-        measures = _bounds(_in_turn(setting, plain | routed, "one_row", 1 / 2), "one_row")
-        return Result([*measures, *_bounds(_in_turn(setting, plain, "two_rows", 1 / 3), "two_rows")])
+    measures = []
+    for count in 3, 6:
+        measures += bounds(setting, f"{count} nodes", Shape("nodes", count), [QUERY, *_COMMANDS])
+        measures += bounds(setting, f"{count} nodes with a router", Shape("nodes", count, routers=1), [ONE_ROW])
+    return Result(measures)
+
+
+def run_postgresql(setting: Setting) -> Result:
+    """Measure three nodes on one PostgreSQL server."""
+    shape = Shape("nodes", 3, engine="PostgreSQL")
+    return Result(bounds(setting, "3 nodes on PostgreSQL", shape, [ONE_ROW, QUERY, JOB, WORKFLOW]))
+
+
+def run_gains(setting: Setting) -> Result:
+    """Measure eight workers and six nodes against those of release 0.10.0."""
+    measures, loads = [], [*_GAINS]
+    for column, shape in enumerate((_WORKERS, _NODES)):
+        before = measure(setting, shape._replace(tree=baseline_tree(_RELEASE)), loads)
+        for load, old, new in zip(loads, before, measure(setting, shape, loads), strict=True):
+            name = f"share of {shape.processes} {shape.kind} against that of release 0.10.0: {load.words}"
+            details = {"release's share": old.share, **new.details}
+            measures.append(Measure(name, "times", new.share / old.share, must=_GAINS[load][column], details=details))
+    return Result(measures)
 
 
 def run_one_partition(setting: Setting) -> Result:
-    """Measure transfers on three nodes with one partition. They share as many callers as the single worker has."""
+    """Measure transfers on three nodes with one partition. For the real rate, they share one worker's callers."""
     name = "3 nodes with one partition"
+    measures = bounds(setting, name, Shape("nodes", 3, partitions=1), [TWO_ROWS])
     with deploying(setting) as start:
-        [cluster] = start.clusters(3, partitions=1)
-        callers = CONNECTIONS - CONNECTIONS % len(cluster.servers)
-        both = {_ONE: start.workers(1)._replace(connections=callers), name: cluster._replace(connections=callers)}
-        rounds = _in_turn(setting, both, "two_rows")
-    ratio = median(one.seconds / each.seconds for one, each in zip(rounds[_ONE], rounds[name], strict=True))
-    title = f"real rate of {name} against one worker: {_KINDS['two_rows'].words}"
-    real_rate = Measure(title, "times", ratio, details={"commands/s": 1 / _median(rounds[name]).seconds})
-    return Result([*_bounds(rounds, "two_rows"), real_rate])
+        callers = CONNECTIONS - CONNECTIONS % 3
+        both = (each._replace(connections=callers) for each in (start.cluster(3, partitions=1), start.workers(1)))
+        ratio, rates = _real_rate(setting, next(both), next(both), "two_rows", 8_000)
+    title = f"real rate of {name} against one worker: {TWO_ROWS.words}"
+    return Result([*measures, Measure(title, "times", ratio, details=rates)])
 
 
-def loads_in_turn(
-    setting: Setting, loads: Mapping[str, tuple[Deployment, str]], share: float = 1
-) -> dict[str, list[Cost]]:
-    """Send each deployment its kind of call in turn, after a short round that doesn't count."""
-    rounds: dict[str, list[Cost]] = {name: [] for name in loads}
-    for number in range(setting.scale.rounds + 1):
-        for name, (deployment, call) in loads.items():
-            if call not in _COSTLY or number <= FULL.rounds:
-                setting.tell(f"{call}, round {number}, {name}")
-                count = round(_KINDS[call].calls * share / (1 if number else 8))
-                rounds[name].append(deployment.cost(call, setting.scale.count(count)))
-    for deployment, _ in loads.values():
-        deployment.check()
-    return {name: costs[1:] for name, costs in rounds.items()}
+def bounds(setting: Setting, name: str, shape: Shape, loads: Sequence[Load]) -> list[Measure]:
+    """Measure a shape under each load."""
+    return [bound(name, load, each) for load, each in zip(loads, measure(setting, shape, loads), strict=True)]
 
 
-def _in_turn(
-    setting: Setting, deployments: Mapping[str, Deployment], call: str, share: float = 1
-) -> dict[str, list[Cost]]:
-    return loads_in_turn(setting, {name: (each, call) for name, each in deployments.items()}, share)
-
-
-def _bounds(rounds: _Rounds, call: str) -> list[Measure]:
-    return [_bound(rounds, name, call) for name in rounds if name != _ONE]
-
-
-def _bound(rounds: _Rounds, name: str, call: str) -> Measure:
-    pairs = [*zip(rounds[_ONE], rounds[name], strict=True)]
-    bounds = [one.busiest_us / each.busiest_us for one, each in pairs]
-    details = {"least": min(bounds), "most": max(bounds), "one_worker_us": _median(rounds[_ONE]).total_us}
-    if rounds[name][0].router_us:
-        details["bound of the workers"] = median(one.busiest_us / each.worker_us for one, each in pairs)
-        details["bound of the router"] = median(one.busiest_us / each.router_us for one, each in pairs)
-    must, aim = _TARGETS.get((name, call), (None, None))
-    title = f"upper bound of {name} against one worker: {_KINDS[call].words}"
-    return Measure(title, "times", median(bounds), must=must, aim=aim, details=details | _details(rounds[name]))
-
-
-def _query_cost(method: str, queries: list[Cost], commands: list[Cost]) -> Measure:
-    name = f"a query of one row by {method}, against a command: processor time"
-    details = {"query_us": _median(queries).total_us, "command_us": _median(commands).total_us}
-    return Measure(name, "times", _ratio(queries, commands), False, 0.8, 0.4, details=details)
-
-
-def _ratio(costs: list[Cost], others: list[Cost]) -> float:
-    return median(each.total_us / other.total_us for each, other in zip(costs, others, strict=True))
-
-
-def _real_rate(ones: list[Cost], twos: list[Cost]) -> Measure:
-    ratio = median(one.seconds / two.seconds for one, two in zip(ones, twos, strict=True))
-    rates = {"commands/s": 1 / _median(twos).seconds, "commands/s with one": 1 / _median(ones).seconds}
+def bound(name: str, load: Load, capacity: Capacity) -> Measure:
+    """Return a shape's bound under a load as a measure."""
+    title = f"upper bound of {name} against one worker: {load.words}"
     return Measure(
-        "an app's real rate with two workers, against one", "times", ratio, must=1.2, aim=1.5, details=rates
+        title, "times", capacity.bound, aim=_AIMS.get(name) if load in _GAINS else None, details=capacity.details
     )
 
 
-def _details(rounds: list[Cost]) -> dict[str, float]:
-    cost = _median(rounds)
-    details = {
-        PROCESSOR: cost.total_us,
-        "busiest_us": cost.busiest_us,
-        "router_us": cost.router_us,
-        "nats_us": cost.nats_us,
-        "client_us": cost.client_us,
-        "calls a record": cost.records and 1 / cost.records,
-        "calls an RPC": cost.rpcs and 1 / cost.rpcs,
-        "forwarded share": cost.forwarded,
-        "refusals a call": cost.refusals,
-    }
-    return {name: value for name, value in details.items() if value}
+def query_cost(method: str, query: Capacity, command: Capacity) -> Measure:
+    """Return a query's processor time against a command's, on the controls."""
+    name = f"a query of one row by {method}, against a command: processor time"
+    details = {"query_us": query.control_us, "command_us": command.control_us}
+    return Measure(name, "times", query.control_us / command.control_us, False, 0.8, 0.4, details=details)
 
 
-def _median(rounds: list[Cost]) -> Cost:
-    return Cost(*map(median, zip(*rounds, strict=True)))
+def _real_rate(
+    setting: Setting, several: Deployment, one: Deployment, call: str, count: int
+) -> tuple[float, dict[str, float]]:
+    """Load two deployments in turn on the real clock, and return the ratio of their rates, and both rates."""
+    count = setting.scale.count(count)
+    rounds = [
+        [1 / each.seconds_a_call(call, count) for each in (several, one)] for _ in range(setting.scale.rounds + 1)
+    ]
+    several.check()
+    one.check()
+    rates, single_rates = zip(*rounds[1:], strict=True)
+    ratio = median(rate / single for rate, single in rounds[1:])
+    return ratio, {"commands/s": median(rates), "commands/s with one": median(single_rates)}

@@ -8,7 +8,7 @@ spread evenly over the nodes. Their processor time includes everything else that
 import asyncio
 import signal
 from collections import Counter
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from statistics import fmean
@@ -187,7 +187,10 @@ class _Cluster:
         arguments: Sequence[object],
         service: str,
         tree: Path,
+        env: Mapping[str, str],
+        engine_url: str | None,
     ) -> None:
+        self._env, self._engine_url = env, engine_url
         self.folder, self._arguments, self._service, self._tree = folder, arguments, service, tree
         self._setting, self._servers, self._http, self._stack = setting, servers, http, stack
         self._nodes: dict[int, Served] = {}
@@ -211,9 +214,15 @@ class _Cluster:
         ports = dict(zip(self._nodes, self.ports, strict=True))
 
         def start(number: int) -> Served:
-            engine = node_engine(self._servers, number, self.folder / node_name(number))
+            folder = self.folder / node_name(number)
+            if self._engine_url is None:
+                engine = node_engine(self._servers, number, folder)
+            else:
+                engine = f"{self._engine_url}&folder={folder}&name={node_name(number)}"
             command = ["ropewalk", "serve", *self._arguments, "--engine", engine]
-            return self._stack.enter_context(served(command, cwd=self._tree, poll_s=0.5, port=ports.get(number, 0)))
+            return self._stack.enter_context(
+                served(command, cwd=self._tree, env=self._env, poll_s=0.5, port=ports.get(number, 0))
+            )
 
         started = await asyncio.gather(*(asyncio.to_thread(start, number) for number in numbers))
         self._nodes.update(zip(numbers, started, strict=True))
@@ -242,7 +251,7 @@ class _Cluster:
                 member.adding or member.emptied == bool(_logs_of(member, self._service)) or member.dropping
                 for member in members
             )
-            if len(members) == len(self._nodes) and {*replicas.values()} == {_REPLICAS} and not is_moving:
+            if len(members) == len(self._nodes) and min(replicas.values(), default=0) >= _REPLICAS and not is_moving:
                 return members
             await asyncio.sleep(1)
 
@@ -290,16 +299,28 @@ async def running_cluster(
     options: Sequence[object] = (),
     *,
     tree: Path = ROOT,
+    env: Mapping[str, str] = {},
+    engine_url: str | None = None,
 ) -> AsyncIterator[_Cluster]:
-    """Run empty nodes, each with its share of the replicas and of the leaders."""
+    """Run empty nodes, each with its share of the replicas and of the leaders, on NATS or at `engine_url`."""
     folder, free = setting.folder / f"{count}-nodes", iter(free_ports(3 * _REPLICAS))
     async with AsyncExitStack() as stack:
         servers = LocalServers(folder, [Ports(next(free), next(free), next(free)) for _ in range(_REPLICAS)])
         stack.callback(servers.stop_all)
-        await servers.start_all()
+        if engine_url is None:
+            await servers.start_all()
         http = await stack.enter_async_context(httpx.AsyncClient(timeout=60))
         cluster = _Cluster(
-            setting, folder, servers, http, stack, arguments=[target, *options], service=service, tree=tree
+            setting,
+            folder,
+            servers,
+            http,
+            stack,
+            arguments=[target, *options],
+            service=service,
+            tree=tree,
+            env=env,
+            engine_url=engine_url,
         )
         setting.tell(f"{count} nodes: starting")
         try:

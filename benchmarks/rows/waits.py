@@ -23,8 +23,8 @@ from benchmarks.commits import ROOT, baseline_tree
 from benchmarks.deployments import APP, deploying, deployment_of
 from benchmarks.http_callers import Connection
 from benchmarks.measures import Measure, Result, Setting
-from benchmarks.process_costs import Deployment
 from benchmarks.rows.scaling import running_cluster
+from benchmarks.timed_calls import Deployment
 
 _RELEASE = "efd6c58d"
 _ROWS = 1_000
@@ -56,7 +56,7 @@ def run_lone(setting: Setting) -> Result:
             for call, words in {"one_row": "command", "query": "query"}.items():
                 setting.tell(f"{way}, {words}")
                 count = setting.scale.count(_LONE_CALLS)
-                rounds = [[each.cost(call, count).seconds for each in lone] for _ in range(setting.scale.rounds)]
+                rounds = [[each.seconds_a_call(call, count) for each in lone] for _ in range(setting.scale.rounds)]
                 measures.append(_against_release(f"a lone {words} on {way}", *zip(*rounds, strict=True)))
             for each in both:
                 each.check()
@@ -77,7 +77,7 @@ def run_failover(setting: Setting) -> Result:
             for tree, cluster in zip(
                 trees, await asyncio.gather(*map(stack.enter_async_context, starts)), strict=True
             ):
-                deployment = deployment_of(cluster.nodes, cluster.pids[3:], _ROWS)
+                deployment = deployment_of(cluster.nodes, _ROWS)
                 connected = stack.enter_context(deploying(setting, tree)).connected(deployment, 1)
                 sides.append((cluster, connected, list[float]()))
             for number in range(setting.scale.rounds):

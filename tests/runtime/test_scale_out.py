@@ -6,11 +6,12 @@ import msgspec
 import pytest
 
 from benchmarks import players
+from benchmarks.capacity.loads import JOB, ONE_ROW, QUERY, TWO_ROWS, WORKFLOW
+from benchmarks.capacity.rounds import Capacity
 from benchmarks.environment import look_around
 from benchmarks.measures import Result
-from benchmarks.process_costs import Cost
 from benchmarks.report import Report, to_json
-from benchmarks.rows.scale_out import _bounds, _query_cost
+from benchmarks.rows.scale_out import bound, query_cost
 from ropewalk import open_engine, open_node
 from ropewalk.app.callables.calls.functions import Options
 from ropewalk.app.node.local_backend import EmbeddedBackend
@@ -86,16 +87,11 @@ def test_the_ratios_and_their_tables_are_fresh():
 
 
 def test_saved_results_become_the_ratios(tmp_path):
-    def rounds(one_us):
-        routed = Cost(1, 200, 25, worker_us=20, router_us=25)
-        return {
-            "1 worker": [Cost(1, one_us, one_us)],
-            "8 workers": [Cost(1, 300, 50)],
-            "8 workers with a router": [routed],
-        }
-
-    measures = [each for kind, known in COSTS.kinds.items() for each in _bounds(rounds(100 * known.cost), kind)]
-    measures.append(_query_cost("POST", [Cost(1, 50, 50)], [Cost(1, 200, 200)]))
+    measures = [query_cost("POST", Capacity(1, 50, 50), Capacity(1, 200, 200))]
+    for load, known in zip((ONE_ROW, TWO_ROWS, JOB, WORKFLOW, QUERY), COSTS.kinds.values(), strict=True):
+        measures.append(bound("8 workers", load, Capacity(8, 100 * known.cost, worker_us=50)))
+        routed = Capacity(8, 100 * known.cost, worker_us=20, router_us=25)
+        measures.append(bound("8 workers with a router", load, routed))
     report = Report(look_around(tmp_path)).with_row("scale-out", Result(measures))
     results = json.loads(RESULTS.read_bytes())
     results["measures"] += json.loads(to_json(report))["measures"]
