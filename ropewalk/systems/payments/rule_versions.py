@@ -8,7 +8,7 @@ Checked by: tests/systems/payments/processing/test_rules.py
 
 from typing import Final
 
-RULES: Final = 13
+RULES: Final = 14
 """The newest version of the payments rules."""
 
 FIRST_RULES: Final = 1
@@ -165,3 +165,6 @@ CARD_TERMS_ARE_HONOURED: Final = 13
 
 ACH_FILES_ARE_SCREENED: Final = 13
 """From this version, a file for another operator or with foreign amounts is refused, and OFAC suspects are held."""
+
+REPEATS_SHARE_A_REFERENCE: Final = 14
+"""From this version, an ACH batch is no repeat if each of its entries has another reference, such as an invoice."""

@@ -52,6 +52,7 @@ class Table(IntEnum):
     FOLLOW_UPS = 25  # checksum of an evicted instant payment's key: its `FollowUps`
     DOCUMENTS = 26  # checksum of an instant payment's key and a `DocumentKind`: day of arrival, compressed XML
     DOCUMENTS_BY_DAY = 27  # day of arrival, that checksum
+    BY_REFERENCES = 28  # fingerprint and references of a batch that has left `BY_FINGERPRINT`: file, batch
 
     def key(self, *parts: int | bytes) -> bytes:
         """Return a key of this table, or a prefix of its keys."""

@@ -95,6 +95,10 @@ class Files:
         invariant(file is not None, "a file that is referred to is kept", file=number)
         return cast(File, file)
 
+    def contents_of(self, number: int) -> model.File:
+        """Return the records of a file that is kept."""
+        return self[number].contents
+
     def find(self, number: int) -> File | None:
         """Return a file, or None if it never existed or was deleted. To change a settled one, use `edit`."""
         file = self.unsettled.get(number) or self._edited.get(number)

@@ -28,7 +28,7 @@ from ropewalk.systems.payments.ach.problems import Problem, Problems
 from ropewalk.systems.payments.banks.directory import Originator
 from ropewalk.systems.payments.ledger.layout import Rows
 from ropewalk.systems.payments.processing.calendar import MINUTE_NS, eastern
-from ropewalk.systems.payments.processing.duplicates import REPEAT_DAYS, is_same
+from ropewalk.systems.payments.processing.duplicates import REPEAT_DAYS, Repeated, is_same
 from ropewalk.systems.payments.processing.files import File, FileKey, FileRecord, Totals
 from ropewalk.systems.payments.processing.held_files import HeldFile
 from ropewalk.systems.payments.processing.ignored import ignored_fields
@@ -48,6 +48,7 @@ from ropewalk.systems.payments.rule_versions import (
     FILES_ARE_READ_IN_PARTS,
     HELD_FILES_ARE_KEPT,
     IGNORED_FIELDS_ARE_REPORTED,
+    REPEATS_SHARE_A_REFERENCE,
     SAVED_ANYHOW,
 )
 
@@ -137,7 +138,10 @@ def take_in(
     drafts = None if content.ahead is None else content.ahead.reader.drafts
     file = state.files.add(record, contents, batches, drafts=drafts)
     is_in_parts = state.rules >= FILES_ARE_READ_IN_PARTS
-    state.files.repeats.add(record.number, contents, judged.fingerprints, only_forward=is_in_parts)
+    contents_of = state.files.contents_of if state.rules >= REPEATS_SHARE_A_REFERENCE else None
+    state.files.repeats.add(
+        record.number, contents, judged.fingerprints, only_forward=is_in_parts, contents_of=contents_of
+    )
     if not is_in_parts:
         state.files.index_traces(file, 0, record.entries)
     file.state["due_minute"] = _due_minutes(contents, batches, same_day_cents_max(time_ns, rules=state.rules))
@@ -159,12 +163,18 @@ def repeats_of(
     state: State, contents: Contents, *, time_ns: int, fingerprints: NDArray[np.uint64] | None = None
 ) -> list[FileError]:
     """Return an error for each batch that duplicates one in another recent file."""
+
+    def is_repeat(candidate: Repeated) -> bool:
+        file = state.files[candidate.file]
+        if time_ns - file.record.time_ns > REPEAT_DAYS * _DAY_NS:
+            return False
+        return is_same(contents, file.contents, candidate, by_references=state.rules >= REPEATS_SHARE_A_REFERENCE)
+
     found = []
-    for repeated in state.files.repeats.find(contents, fingerprints):
-        earlier = state.files[repeated.file]
-        is_late = time_ns - earlier.record.time_ns > REPEAT_DAYS * _DAY_NS
-        if is_late or not is_same(contents, earlier.contents, repeated):
+    for candidates in state.files.repeats.find(contents, fingerprints):
+        if (repeated := next(filter(is_repeat, candidates), None)) is None:
             continue
+        earlier = state.files[repeated.file]
         batch, day = contents.batch_columns[repeated.place], eastern(earlier.record.time_ns)[0]
         first = earlier.contents.batch_columns[repeated.earlier]
         # Its sender knows a file of several shards by the number that it has at its home.

@@ -3,14 +3,16 @@
 import msgspec
 import pytest
 
+from ropewalk.systems.payments.ach.builder import remittance
 from ropewalk.systems.payments.banks.messages import NewAccount, OpenAccounts, OpenInstitution, OpenOriginator
 from ropewalk.systems.payments.processing.messages import FileAccepted, FileRefused, SubmitFile
+from ropewalk.systems.payments.rule_versions import REPEATS_SHARE_A_REFERENCE
 from tests.systems.payments.processing.town import HARBOR, MEADOW, Town, batch_of, file_of
 
 
-def opened() -> Town:
+def opened(**options) -> Town:
     """A town with a company that can pay."""
-    town = Town()
+    town = Town(**options)
     for bank in (HARBOR, MEADOW):
         town.do(OpenInstitution(bank, "BANK"))
     town.do(OpenAccounts([NewAccount(HARBOR, "1000", overdraft=True), NewAccount(MEADOW, "2001")]))
@@ -69,3 +71,50 @@ def test_a_restart_forgets_no_payroll() -> None:
     warned(town, payroll("A"))
     town.machine.load(town.machine.save().parts)
     assert len(warned(town, payroll("B"))) == 1
+
+
+def invoices(modifier, *numbers, place="identification"):
+    """A file that pays one supplier 25.00 for each invoice. Its trace numbers begin at 1."""
+    batch = batch_of("CCD", effective="261125")
+    for number in numbers:
+        reference = {"identification_number": number}
+        if place == "remittance":
+            reference = {"addenda": [remittance(f"RMR*IV*{number}")]}
+        batch.add(
+            transaction_code=22, routing_number=MEADOW, account="2001", amount_cents=2500,
+            individual_name="TAR SUPPLY", **reference,
+        )  # fmt: skip
+    return file_of(batch, modifier=modifier)
+
+
+@pytest.mark.parametrize("place", ["identification", "remittance"])
+def test_equal_invoices_are_each_paid_once_whatever_came_between(place):
+    town = opened()
+    for modifier, number in zip("ABC", ("INV-1", "INV-2", "INV-3"), strict=True):
+        assert warned(town, invoices(modifier, number, place=place)) == []
+    town.machine.load(town.machine.save().parts)
+    for file, (modifier, number) in enumerate(zip("DEF", ("INV-1", "INV-2", "INV-3"), strict=True)):
+        held = town.do(SubmitFile(invoices(modifier, number, place=place), holds_repeats=True))
+        assert (held.reason, f"of file {file}," in held.errors[0].message) == ("held", True)
+
+
+def test_an_export_with_one_corrected_reference_is_still_a_repeat():
+    town = opened()
+    warned(town, invoices("A", "INV-1", "INV-22"))
+    assert len(warned(town, invoices("B", "INV-1", "INV-2"))) == 1
+
+
+def test_earlier_records_compare_no_references():
+    town = opened()
+    town.version = REPEATS_SHARE_A_REFERENCE - 1
+    warned(town, invoices("A", "INV-1"))
+    assert len(warned(town, invoices("B", "INV-2"))) == 1
+
+
+def test_a_deleted_file_is_no_candidate():
+    town = opened(retention_days=90)
+    warned(town, invoices("A", "INV-1"))
+    warned(town, invoices("B", "INV-2"))
+    town.at("2027-06-01 09:00")
+    assert town.machine.processing.state.files.find(0) is None
+    assert warned(town, invoices("C", "INV-3")) == warned(town, invoices("D", "INV-1")) == []
