@@ -9,6 +9,7 @@ if TYPE_CHECKING:
     from ropewalk.text.csv_tables import CsvRow, CsvTable
     from ropewalk.text.dates import AmbiguousDate, date_orders, in_zone, iso_moment
     from ropewalk.text.decoding import UnreadableText, decode, decode_blocks, split_lines, xml_encoding
+    from ropewalk.text.normalization import normalize
     from ropewalk.text.numbers import AmbiguousNumber, parse_number
 else:
     __getattr__, __dir__ = lazy_exports(__name__)
@@ -24,6 +25,7 @@ __all__ = [
     "decode_blocks",
     "in_zone",
     "iso_moment",
+    "normalize",
     "parse_number",
     "split_lines",
     "spreadsheet_cells",

@@ -18,6 +18,7 @@ from anyascii import anyascii
 
 from ropewalk.app.database.limits import WORD_CHARS_MAX
 from ropewalk.core.codec import checksum
+from ropewalk.text.normalization import normalize
 
 _RULES_VERSION: Final = 1
 """Raise it with each change of this module's results. That rebuilds the indexes."""
@@ -61,8 +62,8 @@ def rules_checksum() -> str:
 
 
 def _folded(text: str) -> str:
-    decomposed = unicodedata.normalize("NFKD", unicodedata.normalize("NFKD", text).casefold())
-    return unicodedata.normalize("NFC", _IGNORED.sub("", decomposed)).translate(_LATIN_AS_ASCII)
+    decomposed = normalize("NFKD", normalize("NFKD", text).casefold())
+    return normalize("NFC", _IGNORED.sub("", decomposed)).translate(_LATIN_AS_ASCII)
 
 
 def _split(text: str) -> list[str]:

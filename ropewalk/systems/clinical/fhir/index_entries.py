@@ -31,6 +31,7 @@ from ropewalk.systems.clinical.fhir.codec import Resource
 from ropewalk.systems.clinical.fhir.definitions import RESOURCES, elements_of
 from ropewalk.systems.clinical.fhir.quantities import measurement_of
 from ropewalk.systems.clinical.fhir.tables import PARAMETERS, rows_of
+from ropewalk.text import normalize
 
 Entry = tuple[str, str]
 """A search index entry: its name and its key."""
@@ -321,7 +322,7 @@ def normal(text: str) -> str:
 
     Text that is all punctuation keeps it, since an empty prefix would match everything.
     """
-    folded = text.lower() if text.isascii() else unicodedata.normalize("NFKD", text).casefold()
+    folded = text.lower() if text.isascii() else normalize("NFKD", text).casefold()
     return folded.translate(_SIGNIFICANT) or folded.strip()
 
 

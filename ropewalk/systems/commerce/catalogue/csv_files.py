@@ -6,12 +6,11 @@ Checked by: tests/systems/commerce/catalogue/test_csv_reader.py
 from collections.abc import Iterator
 from functools import partial
 from typing import IO, Final
-from unicodedata import normalize
 
 from ropewalk.http import bad_request
 from ropewalk.systems.commerce.catalogue.columns import is_known
 from ropewalk.systems.commerce.catalogue.limits import LINE_BYTES_MAX
-from ropewalk.text import CsvTable, UnreadableText, decode_blocks, split_lines
+from ropewalk.text import CsvTable, UnreadableText, decode_blocks, normalize, split_lines
 
 _BLOCK_BYTES: Final = 262_144
 

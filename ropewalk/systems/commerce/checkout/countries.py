@@ -3,8 +3,9 @@
 Checked by: tests/systems/commerce/checkout/test_addresses.py
 """
 
-import unicodedata
 from typing import Final
+
+from ropewalk.text import normalize
 
 _COUNTRIES: Final = """
 AD|AND|Andorra; AE|ARE|United Arab Emirates; AF|AFG|Afghanistan; AG|ATG|Antigua and Barbuda; AI|AIA|Anguilla;
@@ -65,7 +66,7 @@ ZA|ZAF|South Africa; ZM|ZMB|Zambia; ZW|ZWE|Zimbabwe; XK|XKX|Kosovo;
 
 def folded(text: str) -> str:
     """Remove case, accents, spaces and punctuation."""
-    return "".join(filter(str.isalnum, unicodedata.normalize("NFKD", text.casefold())))
+    return "".join(filter(str.isalnum, normalize("NFKD", text.casefold())))
 
 
 _CODES: Final = {folded(name): row.strip()[:2] for row in _COUNTRIES.split(";")[:-1] for name in row.split("|")}

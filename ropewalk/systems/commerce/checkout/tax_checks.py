@@ -20,6 +20,7 @@ from ropewalk.systems.commerce.checkout.postcodes import (
     with_leading_zeros,
 )
 from ropewalk.systems.commerce.checkout.tax_rates import LocalRate, TaxSettings, rates_for
+from ropewalk.text import normalize
 
 _USUAL_PREFIX_DIGITS: Final = 3
 """Up to this length, digits are an ordinary beginning of postcodes."""
@@ -123,7 +124,7 @@ def _similar_titles(rates: Sequence[LocalRate]) -> Iterator[str]:
 
 def _visible(title: str) -> str:
     """Remove case, spaces and invisible characters."""
-    plain = "".join(unicodedata.normalize("NFKC", title).casefold().split())
+    plain = "".join(normalize("NFKC", title).casefold().split())
     return "".join(each for each in plain if unicodedata.category(each) != "Cf")
 
 

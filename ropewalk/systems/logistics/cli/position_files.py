@@ -10,14 +10,22 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import UTC, datetime, tzinfo
 from itertools import chain, dropwhile, islice
 from typing import Any, Final, NamedTuple
-from unicodedata import normalize
 from xml.parsers import expat
 
 import msgspec
 
 from ropewalk.errors import Rejected
 from ropewalk.systems.logistics.devices.names import fields_named, plain, with_own_names
-from ropewalk.text import AmbiguousDate, AmbiguousNumber, CsvTable, date_orders, in_zone, iso_moment, parse_number
+from ropewalk.text import (
+    AmbiguousDate,
+    AmbiguousNumber,
+    CsvTable,
+    date_orders,
+    in_zone,
+    iso_moment,
+    normalize,
+    parse_number,
+)
 
 Record = tuple[str, Mapping[str, Any]]
 """Where a position is in its file, as in "line 7", and its fields under the file's names."""

@@ -27,6 +27,7 @@ from ropewalk.systems.payments.ach.lines import is_plain, split, split_irregular
 from ropewalk.systems.payments.ach.problems import Code, Problem, Problems, Where, report
 from ropewalk.systems.payments.ach.records import COR_CLASS, IAT_CLASS, layout_at
 from ropewalk.systems.payments.rule_versions import ENDS_AND_CASES_VARY
+from ropewalk.text import normalize
 
 _WIDE: Final = (
     (b"\xff\xfe", "utf-16"),
@@ -359,7 +360,7 @@ def _records_of(line: bytes) -> list[bytes] | None:
 def _read(line: bytes) -> tuple[str, bool]:
     """Decode a line as UTF-8, or else as Windows-1252. Return the text, and whether it was UTF-8."""
     try:
-        return unicodedata.normalize("NFC", line.decode()), True
+        return normalize("NFC", line.decode()), True
     except UnicodeDecodeError:
         return line.decode("cp1252", "replace"), False
 
@@ -408,7 +409,7 @@ def _field(text: str, field: Field, *, layout: Layout, line: int, problems: Prob
 
 def in_ascii(text: str) -> str:
     """Convert a text to printable ASCII for an ACH file: remove accents, and replace anything else with `?`."""
-    letters = map(_plain_letter, unicodedata.normalize("NFC", text))
+    letters = map(_plain_letter, normalize("NFC", text))
     return "".join(letter if " " <= letter <= "~" else "?" for letter in letters)
 
 

@@ -6,7 +6,6 @@ Checked by: tests/systems/payments/banks/test_directory.py
 """
 
 from typing import Final, TypeVar
-from unicodedata import normalize
 
 import numpy as np
 
@@ -28,6 +27,7 @@ from ropewalk.systems.payments.banks.state import Banks
 from ropewalk.systems.payments.codec import Refused
 from ropewalk.systems.payments.ledger.layout import Rows
 from ropewalk.systems.payments.rule_versions import ENTRIES_ARE_DELIVERED, NAMES_ARE_WHOLE
+from ropewalk.text import normalize
 
 E = TypeVar("E", AccountKind, Restriction)
 
