@@ -128,6 +128,8 @@ def compare(code, rng):
         texts = [ticket.subject or "", *ticket.tags] if in_subject else []
         if in_body and ticket.tenant == tenant:
             texts += [each.body for each in code.messages.find(tenant, ticket.id) if not each.is_hidden]
+        if not in_subject and ticket.tenant != tenant:
+            return False
         known = [PLAIN[each] for text in texts for each in text.split(", ") if each]
         return all(any(each.startswith(word) for each in known) for word in wanted)
 
@@ -200,6 +202,36 @@ def test_a_page_reads_few_keys_whether_its_words_are_rare_or_common(text):
         test.put(code.table, *(code.Note(*each) for each in enumerate(texts)))
         assert len(code.ask(first_page)) == 3
     assert 3 <= len(keys_read) < 3_000
+
+
+def test_a_search_without_words_keeps_the_rows_that_belong_to_the_index():
+    code = shop(make_dataclass("Case", [("id", int), ("tenant", str), ("text", str), ("is_open", bool, True)]))
+    cases, Case = code.table, code.table.definition.row_type
+    Remark = make_dataclass("Remark", [("case", int), ("id", int), ("tenant", str), ("author", str), ("text", str)])
+    remarks = code.app.table(Remark, key=("case", "id"))
+    own, opened = cases.index("tenant", words="text"), cases.index(words="text", where=lambda row: row.is_open)
+    by_tenant, by_author, by_case = (remarks.index(each, words="text") for each in ("tenant", "author", "case"))
+    counted = cases.index("tenant", totals=[])
+
+    def ids(words, rows=None):
+        found = (cases.all() if rows is None else rows).matching(words, "? 🙂")
+        listed = [id_ for (id_,) in found.values("id")]
+        assert found.count() == len(listed)
+        return listed
+
+    def check():
+        assert ids(own.find("a")) == ids(own.find("a"), counted.find()) == [1, 2]
+        assert ids(own.find("a"), counted.find("b")) == []
+        assert ids(opened) == [1, 3, 4]
+        assert ids([opened, own.find("a")]) == [1, 2, 3, 4]
+        assert (ids(by_tenant.find("b")), ids(by_author.find("ada")), ids(by_case.find(4))) == ([3, 4], [3], [4])
+        assert [each.count for each in counted.find("a").matching(own.find("a"), "").groups()] == [2]
+
+    with code.app.test() as test:
+        test.put(cases, Case(1, "a", "x"), Case(2, "a", "!", False), Case(3, "b", "x"), Case(4, "b", ""))
+        test.put(remarks, Remark(3, 1, "b", "ada", "!"))
+        code.ask(check)
+        code.do(check)
 
 
 def test_a_loop_visits_the_rows_that_matched_when_it_began():

@@ -81,17 +81,20 @@ def range_after(
     first_key: FirstKey,
 ) -> tuple[bytes, bytes]:
     """Return the part of a range that follows a cursor, which may be empty. Raises Refuse("invalid_cursor")."""
-    position = _position_of(cursor, table, index, first_key)
+    position, is_before_migration = _position_of(cursor, table, index)
     if not start <= position < stop and not _has_moved_past(position, start, stop):
         raise _invalid()
+    # Only now, or else the refusal of a forged cursor would show whether another tenant has such a row.
+    if is_before_migration and first_key(position, position + END) is None:
+        raise _invalid("`after` is from before a migration, and its row is no longer at that place in the list.")
     if reverse:
         return start, max(start, min(position, stop))
     has_amounts = index is not None and index.totals is not None
     return min(max(position + (END if has_amounts else b"\0"), start), stop), stop
 
 
-def _position_of(cursor: object, table: StoredTable, index: IndexDefinition | None, first_key: FirstKey) -> bytes:
-    """Return a cursor's position, in the form of the index's present entries."""
+def _position_of(cursor: object, table: StoredTable, index: IndexDefinition | None) -> tuple[bytes, bool]:
+    """Return a cursor's position in the form of the index's present entries, and whether a migration has followed."""
     text = str(cursor)
     if len(text) > _CURSOR_CHARS_MAX:
         raise _invalid()
@@ -101,13 +104,11 @@ def _position_of(cursor: object, table: StoredTable, index: IndexDefinition | No
         raise _invalid() from None
     marked = _MARKED.fullmatch(decoded)
     if marked is None:
-        return _fitted(decoded, table, index)
+        return _fitted(decoded, table, index), False
     if index is None or marked["order"] not in _accepted_order_marks(table, index):
         raise _invalid("`after` is from a list in another order. A deploy may have changed its index.")
     position = _fitted(_restored(marked["position"], _Form(marked["form"])), table, index)
-    if marked["migrations"] != _migrations_mark(table) and first_key(position, position + END) is None:
-        raise _invalid("`after` is from before a migration, and its row is no longer at that place in the list.")
-    return position
+    return position, marked["migrations"] != _migrations_mark(table)
 
 
 def _restored(written: bytes, form: _Form) -> bytes:

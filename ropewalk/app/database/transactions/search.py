@@ -13,13 +13,15 @@ Checked by: tests/app/database/test_search.py
 
 from bisect import bisect_left, insort
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from functools import lru_cache
 from itertools import chain, compress
 from operator import itemgetter
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from ropewalk.app.database.key_placement.view import Pairs
 from ropewalk.app.database.rows.definitions import IndexDefinition, TableDefinition
-from ropewalk.app.database.store.keys import END, encode_key, first_value
+from ropewalk.app.database.store.keys import END, InvalidKey, encode_key, field_names, first_value
 from ropewalk.app.database.store.overlay import pages
 from ropewalk.app.database.transactions.deletions import may_hide
 from ropewalk.app.database.transactions.row_reader import Keys, RowReader, open_rows
@@ -56,9 +58,17 @@ class Source(NamedTuple):
     definition: IndexDefinition
     values: bytes
 
+    def has_row(self, row: object) -> bool:
+        """Return True if a row of its table belongs to it, even one without words."""
+        values = self.definition.values_of(row)
+        return values is not None and self.definition.encoded(values) == self.values
+
 
 class Term(NamedTuple):
-    """The beginning of a word, which a row must have in one of the `sources`."""
+    """The beginning of a word, which a row must have in one of the `sources`.
+
+    A search without words has the empty word, for which a row must only belong to one of them.
+    """
 
     word: str
     sources: tuple[Source, ...]
@@ -70,7 +80,7 @@ def matching_pages(
     """Yield the pages of a range of a table or index as the store has them, with only the matching rows."""
     transaction, _, prefix = open_rows(definition, index)
     start, stop = prefix + keys[0], prefix + keys[1]
-    search = _Search(terms, len(definition.key))
+    search = _Search(terms, definition)
     walk = pages(transaction.store, start, stop, first=64, reverse=reverse, rows_max=_PAGE_ROWS)
     while (few := search.few_candidates()) is None:
         if (page := next(walk, None)) is None:
@@ -85,6 +95,19 @@ def matching_pages(
     for entry in sorted(remaining, reverse=reverse):
         if search.matches(remaining[entry]):
             yield [entry]
+
+
+def is_within(definition: TableDefinition, index: IndexDefinition | None, keys: Keys, source: Source) -> bool:
+    """Return True if the bounds of a range show that all its rows belong to a source."""
+    names = _listed_fields(definition, source.table, source.definition)
+    if names is None or (source.table is definition and source.definition.where is not None):
+        return False
+    if index is None:
+        ordered = [(name, False) for name in definition.key]
+    else:
+        ordered = [] if index.key or index.each in names else list(index.fields)
+    has_values = keys[0].startswith(source.values) and keys[1].startswith(source.values)
+    return has_values and ordered[: len(names)] == [(name, False) for name in names]
 
 
 class _Postings:
@@ -122,10 +145,12 @@ class _Postings:
 
 
 class _Search:
-    """The postings of all terms as far as they have been read, for rows whose keys have `key_fields` fields."""
+    """The postings of all terms as far as they have been read, in a search for the rows of one table."""
 
-    def __init__(self, terms: Sequence[Term], key_fields: int) -> None:
-        self._postings, self._key_fields = [*map(_Postings, terms)], key_fields
+    def __init__(self, terms: Sequence[Term], definition: TableDefinition) -> None:
+        self._definition = definition
+        self._postings = [_Postings(each) for each in terms if each.word]
+        self._without_words = [each for each in terms if not each.word]
         self._complete: list[_Postings] = []
         """The rarest first."""
         self._candidates: set[bytes] | None = None
@@ -141,7 +166,7 @@ class _Search:
             work = self._walked + sum(len(each.keys) for each in self._postings)
             if len(rarest := self._complete[0].keys) > _FIRST_LOOKUPS + work // _ENTRIES_PER_CANDIDATE:
                 return None
-            keys = {_first_values(key, self._key_fields) for key in rarest}
+            keys = {_first_values(key, len(self._definition.key)) for key in rarest}
             for postings in self._complete[1:]:
                 keys = set(filter(postings.has, keys))
             self._candidates = keys
@@ -162,6 +187,9 @@ class _Search:
         """Return True if a row has all terms. That reads its texts, unless the postings suffice."""
         if not all(each.has(key) for each in self._complete):
             return False
+        for term in self._without_words:
+            if not any(_belongs(self._definition, key, source) for source in term.sources):
+                return False
         missing = [each for each in self._postings if not each.is_complete or _may_expire(each.term)]
         texts = 1
         for source in dict.fromkeys(source for each in missing for source in each.term.sources):
@@ -192,10 +220,42 @@ class _Search:
 
 def _words_below(source: Source, key: bytes) -> Iterator[str]:
     """Yield the words of each of the source's rows whose key begins with this one. A space precedes each word."""
-    index = source.definition
-    for row in RowReader(source.table, None, None).rows((key, key + END, ()), 4, False, False, lambda: None):
-        if (values := index.values_of(row)) is not None and index.encoded(values) == source.values:
-            yield " ".join(["", *index.words_of(row)])
+    for row in _rows_below(source, key):
+        yield " ".join(["", *source.definition.words_of(row)])
+
+
+def _rows_below(source: Source, key: bytes) -> Iterator[Any]:
+    rows = RowReader(source.table, None, None).rows((key, key + END, ()), 4, False, False, lambda: None)
+    return filter(source.has_row, rows)
+
+
+def _belongs(definition: TableDefinition, key: bytes, source: Source) -> bool:
+    """Return True if a row belongs to a source, which may be of another table.
+
+    A ticket belongs to a tenant's messages if it has one of them, or names that tenant itself.
+    """
+    transaction, table, _ = open_rows(definition, None)
+    if (row := transaction.track(table, key).row) is None:
+        return False
+    if source.table is definition:
+        return source.has_row(row)
+    if (names := _listed_fields(definition, source.table, source.definition)) is not None:
+        # A field of the same name may be of a type that no index can hold.
+        with suppress(InvalidKey):
+            if source.definition.prefix([getattr(row, name) for name in names]) == source.values:
+                return True
+    return next(_rows_below(source, key), None) is not None
+
+
+@lru_cache(maxsize=256)
+def _listed_fields(listed: TableDefinition, texts: TableDefinition, index: IndexDefinition) -> list[str] | None:
+    """Return the listed table's field for each field of an index on the texts, or None if it lacks one.
+
+    The first fields of both keys correspond by their places, and others by their names.
+    """
+    own = {name: name for name in field_names(listed.row_type) or ()} | dict(zip(texts.key, listed.key, strict=False))
+    names = [name for name, _ in index.fields]
+    return [own[name] for name in names] if own.keys() >= {*names} else None
 
 
 def _entries_of(

@@ -45,7 +45,10 @@ class WordRange:
     source: Source
 
     def __iter__(self) -> NoReturn:
-        raise AppUsageError("An index with `words=` lists no rows. Use `table.all().matching(index.find(…), text)`.")
+        raise AppUsageError(
+            "An index with `words=` lists no rows. Filter the range of a table or of another index with it, as in "
+            "`notes.find(tenant).matching(by_word.find(tenant), text)`."
+        )
 
 
 def check_texts(row_type: type, names: Sequence[str]) -> None:
@@ -74,7 +77,7 @@ def terms_of(
     wanted = sources[0].definition.words_in([text])
     if len(wanted) > SEARCH_WORDS_MAX:
         raise Refuse("too_large", f"A search has at most {SEARCH_WORDS_MAX} words, and this has {len(wanted)}.", 413)
-    return [Term(word, sources) for word in sorted(wanted)]
+    return [Term(word, sources) for word in sorted(wanted) or [""]]
 
 
 @lru_cache(maxsize=256)
