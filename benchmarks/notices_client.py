@@ -16,6 +16,7 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from benchmarks.http_callers import Connection, print_result
+from ropewalk.http import async_http_client
 
 _VEHICLES: Final = 10_000
 """Each reports once a second."""
@@ -56,8 +57,8 @@ async def main(url: str, seconds: float) -> None:
     for first in range(0, _VEHICLES, _UPLOAD):
         await connection.post("/fixes", _upload(first, is_inside=False))
     endpoint = {"url": f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/", "kinds": ["geofence.entered"]}
-    status, answer = await connection.post("/webhooks", json.dumps(endpoint).encode())
-    assert status < 300, answer
+    async with async_http_client(url, timeout=30, is_operator=True) as operator:
+        (await operator.post("/webhooks", json=endpoint)).raise_for_status()
     expected, began = 0, time.perf_counter()
     for number in count():
         due_s = number * _UPLOAD / _VEHICLES

@@ -67,7 +67,7 @@ from ropewalk.http.problems import ERROR_RESPONSE, MEDIA_TYPE, Problem, no_such_
 from ropewalk.http.protocol.connections import FastPath
 from ropewalk.http.protocol.direct_commands import CommandHandler, DirectRoute, QueryHandler
 from ropewalk.http.protocol.guarded_requests import admitted_at_once, answer_while_permitted, guarded_fast_path
-from ropewalk.http.public_urls import BELOW, MOUNTED, is_from_local_proxy, public_url_of, service_link
+from ropewalk.http.public_urls import BELOW, MOUNTED, public_url_of, service_link
 from ropewalk.http.requests import CLOSING, check_query, header, json_response
 from ropewalk.http.responses import ASKS, send_response
 from ropewalk.http.typed_routes import typed_operations
@@ -188,7 +188,7 @@ class Application:
         try:
             if response is None:
                 if self._guard is None:
-                    if _is_for_operators(operation, scope) and not (ALLOWED in scope or has_local_key(request)):
+                    if _is_for_operators(operation, scope) and not _is_operator(request):
                         operation = _refusing(operation, needs_local_key(), is_reported=False)
                 elif not admitted_at_once(self._guard, operation, scope):
                     operation = await self._permitted(self._guard, operation, scope)
@@ -495,12 +495,16 @@ class _Refusal(msgspec.Struct, frozen=True):
 def _is_for_operators(operation: Operation, scope: Scope) -> bool:
     """Return True if a request needs the local key on a node without access control."""
     if MOUNTED in scope:
-        # The console checks for itself, since it also admits users who have signed in.
-        return str(scope["path"]).split("/")[1] != "console"
+        # The console checks for itself, since it also admits users who have signed in. So does `health_response`.
+        return str(scope["path"]).split("/")[1] != "console" and scope["path"] != "/health"
     if operation.needs == "operate" and operation.method not in _READING and _first_part(operation) == "webhooks":
-        # A node on loopback sends webhooks to private addresses too.
-        return is_from_local_proxy(scope)
+        # A node on loopback sends webhooks to private addresses too, and a proxy's visitor looks like a local caller.
+        return True
     return operation.needs in _OF_OPERATORS and _first_part(operation) not in _CALLS
+
+
+def _is_operator(request: Request) -> bool:
+    return ALLOWED in request.scope or has_local_key(request)
 
 
 def _needs_budget(operation: Operation) -> bool:
@@ -561,10 +565,15 @@ def all_operations_of(service: Service) -> Sequence[Operation]:
 
 
 def health_response(request: Request, health: object, *, serves: bool) -> Response:
-    """Return a health report. A caller without the permission `monitor` learns only whether the node serves."""
-    caller = verified_caller(request)
+    """Return a health report. A mount's visitor, or a caller without `monitor`, learns only `serves`."""
+    caller, status = verified_caller(request), HTTPStatus.OK if serves else HTTPStatus.SERVICE_UNAVAILABLE
+    if caller is None and MOUNTED in request.scope and not _is_operator(request):
+        brief = json_response({"serves": serves}, status=status)
+        # RFC 9110, 11.6.1: any response may say that a credential would change it.
+        brief.headers.update(needs_local_key().headers)
+        return brief
     shown = health if caller is None or (caller.may("monitor") and not caller.only) else {"serves": serves}
-    return json_response(shown, status=HTTPStatus.OK if serves else HTTPStatus.SERVICE_UNAVAILABLE)
+    return json_response(shown, status=status)
 
 
 async def _health(node: Node, request: Request) -> Response:

@@ -118,19 +118,6 @@ def is_forwarded(scope: Scope) -> bool:
     return any(name in PROXY_HEADERS for name, _ in scope["headers"])
 
 
-def is_from_local_proxy(scope: Scope) -> bool:
-    """Return True if a request comes from this machine, and shows a sign of a proxy. Some proxies show none."""
-    if not _is_from_this_machine(scope):
-        return False
-    # By default nginx adds no header, and names its upstream as the host. But it uses HTTP/1.0.
-    if is_forwarded(scope) or scope.get("http_version") == "1.0":
-        return True
-    host = next((value.decode("latin-1") for name, value in scope["headers"] if name == b"host"), "")
-    host, server = re.sub(r":\d+$", "", host).strip("[]"), scope.get("server")
-    # A test's client in this process gives any name as both.
-    return not (host == "localhost" or _is_loopback(host) or (server and host == server[0]))
-
-
 def service_url(scope: Scope) -> str:
     """Return the absolute base URL of the service that handles a request, without a trailing slash."""
     return f"{public_url_of(scope)}{scope.get(BELOW, '')}"

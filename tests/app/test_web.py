@@ -186,37 +186,31 @@ def test_visitors_reach_no_operators_path_unless_they_are_allowed(tmp_path):
 
     with local(program(bank()), "192.0.2.1") as client:
         paths = ["", "health", "metrics", "backup", "console"]
-        assert [client.get(f"/my/ops/{path}").status_code for path in paths] == [401, 403, 403, 403, 401]
+        assert [client.get(f"/my/ops/{path}").status_code for path in paths] == [401, 200, 403, 403, 401]
     with local(program(bank())) as client:
         paths = ["health", "metrics", "events", "cluster", "console"]
-        assert [client.get(f"/my/ops/{path}").status_code for path in paths] == [200, 200, 403, 403, 401]
+        assert [client.get(f"/my/ops/{path}").status_code for path in paths] == [200, 403, 403, 403, 401]
         assert client.post("/my/ops/backup").status_code == 403
     with local(program(bank(), f"sqlite:{tmp_path}", allow), "192.0.2.1") as client:
         assert client.post("/my/ops/backup").status_code == 403
         assert client.post("/my/ops/backup", headers={"operator": "yes"}).status_code == 200
 
 
-@pytest.mark.parametrize(
-    ("version", "host", "status"),
-    [
-        ("1.1", "localhost:8000", 200),
-        ("1.1", "[::1]", 200),
-        ("1.0", "127.0.0.1:8000", 403),
-        ("1.1", "shop.test", 403),
-    ],
-)
-def test_metrics_are_closed_to_a_local_proxy_without_a_forwarding_header(version, host, status):
-    async def server(scope, receive, send):
-        await api({**scope, "http_version": version, "server": ("127.0.0.1", 8000)}, receive, send)
-
-    api = program(bank())
-    with local(server) as client:
-        assert client.get("/my/ops/metrics", headers={"host": host}).status_code == status
-
-
-def test_a_client_in_the_same_process_reads_metrics_under_any_host():
-    with TestClient(program(bank()), base_url="http://test", client=("127.0.0.1", 1)) as client:
+def test_a_local_caller_without_the_key_learns_only_whether_the_app_serves():
+    # Such a request is all that a proxy on this machine need send.
+    with local(program(bank())) as client:
+        assert client.get("/my/ops/health").json() == {"serves": True}
+        assert client.get("/my/ops/metrics").status_code == 403
+        assert client.get("/my/ops/health", headers=AS_OPERATOR).json()["partitions"]
+    with local(program(bank(), allow=lambda request: request.url.path.endswith("/metrics"))) as client:
         assert client.get("/my/ops/metrics").status_code == 200
+
+
+def test_a_client_in_the_same_process_reads_health_and_metrics():
+    with TestClient(program(bank())) as client:
+        assert client.get("/my/ops/health").json()["partitions"]
+        assert client.get("/my/ops/metrics").status_code == 200
+        assert client.get("/my/ops/metrics", headers={"X-Forwarded-For": "testclient:50000"}).status_code == 403
 
 
 def test_the_operators_paths_reach_an_app_in_another_thread():

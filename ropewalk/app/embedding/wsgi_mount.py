@@ -19,7 +19,6 @@ from ropewalk.app.embedding.mount import Allow, Mount
 from ropewalk.app.errors import AppUsageError
 from ropewalk.host.background_loop import BackgroundLoop
 from ropewalk.http.wsgi_bridge import WsgiExchange, scope_of
-from ropewalk.net.urls import is_local_host
 
 _PREFIX: Final = re.compile(r"(/[A-Za-z0-9._~-]+)+/?")
 
@@ -58,18 +57,10 @@ class WsgiMount:
     def _answer(self, environ: WSGIEnvironment, start_response: StartResponse) -> Iterator[bytes]:
         exchange = WsgiExchange(environ)
         allow = None if self._allow is None else partial(_is_allowed, self._allow, exchange)
-        mount = _HostCheckingMount(self._backend, allow, imports=self._imports)
+        mount = Mount(self._backend, allow, imports=self._imports)
         scope = scope_of(environ, self._prefix)
         answering = _LOOP.submit(lambda _: mount(scope, exchange.receive, exchange.send))
         yield from exchange.response(answering, start_response)
-
-
-class _HostCheckingMount(Mount):
-    """A mount whose local callers must also name a local host. A WSGI server may take its own name from Host."""
-
-    def _is_local(self, request: Request) -> bool:
-        host = re.sub(r":\d+$", "", request.headers.get("host", "")).strip("[]")
-        return is_local_host(host) and super()._is_local(request)
 
 
 async def _is_allowed(allow: Allow, exchange: WsgiExchange, request: Request) -> bool:

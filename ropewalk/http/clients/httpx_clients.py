@@ -137,8 +137,8 @@ class OperatorAuth(httpx.Auth):
 
 
 def wants_local_key(response: httpx.Response) -> bool:
-    """Return True if a node has refused a request for want of its local key."""
-    return response.is_client_error and response.headers.get("www-authenticate") == LOCAL_KEY_HEADER
+    """Return True if a node has refused a request, or a part of its health, for want of its local key."""
+    return response.headers.get("www-authenticate") == LOCAL_KEY_HEADER
 
 
 def async_http_client(

@@ -335,7 +335,7 @@ async def _notices(folder: Path, stages: str, receiver: str) -> AsyncIterator[_N
     """Run the notices stage, with a webhook to `receiver`, until the block ends."""
     async with AsyncExitStack() as stack:
         notices = _Notices(folder, stages, stack)
-        async with async_http_client(await notices.start(), timeout=_ANSWER_S) as http:
+        async with async_http_client(await notices.start(), timeout=_ANSWER_S, is_operator=True) as http:
             answer = await http.post("/webhooks", json={"url": receiver})
         invariant(answer.is_success, "notices takes the receiver", answer=answer.text[:500])
         yield notices

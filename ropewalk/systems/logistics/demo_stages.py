@@ -22,7 +22,7 @@ from ropewalk.cli import DemoLogs, DemoRun, DemoView, LiveDemo, open_live_demo, 
 from ropewalk.console import Arrow, Box, Chart, Meter, Tier, el
 from ropewalk.errors import invariant
 from ropewalk.host import open_tasks
-from ropewalk.http import serving_application
+from ropewalk.http import async_http_client, serving_application
 from ropewalk.runtime import IDEMPOTENCY_KEY, Fact
 from ropewalk.systems.logistics.demo import DEMO_SPEED_KMH_MAX, DemoFleet, FleetClient, NoticeCounter
 from ropewalk.systems.logistics.demo_map import map_routes
@@ -93,11 +93,13 @@ class _Pipeline:
         await demo.start(*self._logs.servers)
         await demo.start(*self._stages.values())
         await FleetClient(demo.client(self._stages["places"])).open_cities()
-        notices = demo.client(self._stages["notices"])
-        response = await notices.post(
-            "/webhooks", json={"url": receiver_url}, headers={IDEMPOTENCY_KEY: str(uuid4())}
-        )
-        invariant(response.is_success, "notices takes the receiver", answer=response.text[:500])
+        async with async_http_client(self._stages["notices"].url, timeout=10, is_operator=True) as notices:
+            key = {IDEMPOTENCY_KEY: str(uuid4())}
+
+            async def add_receiver() -> httpx.Response:
+                return (await notices.post("/webhooks", json={"url": receiver_url}, headers=key)).raise_for_status()
+
+            await demo.until("notices to take the receiver", add_receiver)
         demo.links["Map"] = f"{demo.url}/map"
         demo.console.print(f"See the vehicles on the map: [cyan]{demo.links['Map']}[/]")
         for name in _SOURCES:

@@ -63,12 +63,10 @@ def test_an_endpoint_is_added_with_a_secret_that_verifies_what_arrives_and_is_no
     ask(story)
 
 
-@pytest.mark.parametrize("sign", [{"x-forwarded-for": "192.0.2.1"}, {"host": "upstream"}])
-def test_a_change_through_a_local_proxy_needs_the_local_key(sign: dict[str, str]) -> None:
+def test_a_change_needs_the_local_key() -> None:
     async def story(client: httpx.AsyncClient, _: Shop, receiver: Receiver) -> None:
         await post(client, "", url=receiver.url, endpoint="own")
         client.auth = None
-        client.headers.update(sign)
         for path, body in ("", {"url": receiver.url}), ("/own/change", {"url": receiver.url}), ("/own/rotate", {}):
             refused = await client.post(f"/webhooks{path}", json=body)
             assert (refused.status_code, "needs_local_key" in refused.text) == (403, True)

@@ -109,16 +109,13 @@ def test_an_operator_with_a_key_retries_a_job_and_takes_a_backup(app, tmp_path, 
     ropewalk("restore", str(tmp_path / "backup"), "--engine", f"sqlite:{tmp_path}/copy").check_returncode()
 
 
-def test_without_access_control_only_local_callers_are_admitted(app):
+def test_without_access_control_only_probes_need_no_key(app):
     mount = app.wsgi(site)
     with app.open("memory:"):
         assert status_of(mount) == status_of(mount, SCRIPT_NAME="/shop") == 200
-        for remote in {"REMOTE_ADDR": "192.0.2.1"}, {"REMOTE_ADDR": ""}, {"HTTP_X_FORWARDED_FOR": "127.0.0.1"}:
-            assert status_of(mount, **remote) == 403
-        assert [status_of(mount, HTTP_HOST=each) for each in ("[::1]:80", "shop.example.com")] == [200, 403]
-        for hidden_proxy in {"SERVER_PROTOCOL": "HTTP/1.0"}, {"waitress.client_disconnected": bool}:
-            assert status_of(mount, **hidden_proxy) == 403
-            assert status_of(app.wsgi(site, allow=lambda _: True), PATH_INFO="/ops/console", **hidden_proxy) == 401
+        assert status_of(mount, REMOTE_ADDR="192.0.2.1", HTTP_HOST="shop.example.com") == 200
+        assert status_of(mount, PATH_INFO="/ops/metrics", HTTP_HOST="localhost") == 403
+        assert status_of(app.wsgi(site, allow=lambda _: True), PATH_INFO="/ops/console") == 401
 
 
 def test_allow_runs_in_the_servers_thread_or_is_awaited(app):
