@@ -54,7 +54,7 @@ from ropewalk.systems.clinical.routes.search_routes import (
     conflict_operation,
     search_operations,
 )
-from ropewalk.systems.clinical.routes.sources import CHECK_IMPORT
+from ropewalk.systems.clinical.routes.sources import check_import_operation
 from ropewalk.systems.clinical.routes.transactions import transaction_operation
 from ropewalk.systems.clinical.routes.validate import UNKNOWN_OPERATIONS, VALIDATE_OPERATIONS
 from ropewalk.systems.clinical.search.search_index import Finder
@@ -92,7 +92,7 @@ def fhir_operations(
             for each in (exports or BulkExports()).operations()
         ),
         SMART_CONFIGURATION,
-        CHECK_IMPORT,
+        finder.relay.wrap(check_import_operation(finder)),
         finder.relay.wrap(match_operation(finder)),
         finder.relay.wrap(unpack_operation(finder)),
         *(finder.relay.wrap(_once_indexed(each, finder)) for each in EXPUNGE_OPERATIONS),

@@ -2,6 +2,8 @@
 
 import asyncio
 from base64 import b64encode
+from collections.abc import AsyncIterator
+from typing import Any
 
 import pytest
 
@@ -15,9 +17,11 @@ from ropewalk.systems.clinical.machine.chunks import CHUNK_BYTES, CHUNK_KEY
 from ropewalk.systems.clinical.machine.messages import Asked, Command, Erase, Look, Restricted, StoreChunk
 from ropewalk.systems.clinical.machine.versions import Versions
 from ropewalk.systems.clinical.service import clinical_with
-from ropewalk.systems.clinical.site import failed_uploads
+from ropewalk.systems.clinical.site import failed_uploads, large_files
+from ropewalk.systems.clinical.site.large_files import store_chunk
 from tests.access.secured import secured
 from tests.systems.clinical.sites import Site, consent, document, observation, open_site, patient
+from tests.systems.clinical.test_large_files import SCAN, download, upload
 from tests.systems.clinical.test_machine import machine
 from tests.waiting import Wait, until
 
@@ -130,7 +134,7 @@ async def test_the_chunks_of_a_failed_upload_are_erased_after_a_day(monkeypatch:
     kept, failed = bytes(CHUNK_BYTES) + b"kept", bytes(CHUNK_BYTES) + b"failed"
     async with open_site() as site:
 
-        async def upload(content: bytes, **headers: str) -> str:
+        async def send(content: bytes, **headers: str) -> str:
             headers["Content-Type"] = "image/png"
             response = await site.http.put(f"{site.url}/fhir/Binary/1", content=content, headers=headers)
             return response.headers.get("location", "")
@@ -139,13 +143,13 @@ async def test_the_chunks_of_a_failed_upload_are_erased_after_a_day(monkeypatch:
             response = await site.ask("POST", "/fhir/Binary/$expunge?expungeFailedUploads=true")
             return response.json()["parameter"][1]["valueInteger"]
 
-        first = await upload(kept)
+        first = await send(kept)
         await site.ask("DELETE", "/fhir/Binary/1")
-        assert not await upload(failed, **{"If-Match": '"9-00000000"'})
+        assert not await send(failed, **{"If-Match": '"9-00000000"'})
         assert await erased() == 0
         monkeypatch.setattr(failed_uploads, "now_ns", lambda: now_ns() + 25 * 3_600 * 10**9)
         assert [await erased(), await erased()] == [2, 0]
-        for url, content in ((first, kept), (await upload(failed), failed)):
+        for url, content in ((first, kept), (await send(failed), failed)):
             assert (await site.ask("GET", url, Accept="image/png")).content == content
         assert await site.keys("AuditEvent")
         await site.refused(400, "POST", "Patient/$expunge?expungeFailedUploads=true")
@@ -158,9 +162,9 @@ async def test_an_erasure_spares_a_chunk_that_was_sent_again() -> None:
         site.apply(Batch(Position(day), day * 86_400 * 10**9, [Request(NO_ID, encode_message(command))], version=5))
 
     apply(1, StoreChunk(key, b"scan"))
-    [upload] = decode_value(site.read(encode_value("uploaded/ab")), Versions)
+    [sent] = decode_value(site.read(encode_value("uploaded/ab")), Versions)
     apply(3, StoreChunk(key, b"scan"))
-    apply(4, Erase(Asked("", "", "operation"), ((key, ""), ("uploaded/ab", upload.id))))
+    apply(4, Erase(Asked("", "", "operation"), ((key, ""), ("uploaded/ab", sent.id))))
     assert decode_value(site.read(encode_value(key)), Versions)[0].content == b"scan"
 
 
@@ -174,3 +178,36 @@ async def test_a_site_erases_failed_uploads_by_itself(monkeypatch: pytest.Monkey
         await until(lambda: site.keys("AuditEvent?agent=Organization/north"))
         assert await expunge(site, "Binary/", expungeFailedUploads=True) == [0, 0]
         assert (await site.ask("GET", "/fhir/Binary/1", Accept="image/png")).content == bytes(CHUNK_BYTES) + b"kept"
+
+
+async def chunk_count(site: Site) -> int:
+    return sum(key.startswith(CHUNK_KEY) for key in (await site.node.keys(limit=1_000)).keys)
+
+
+async def test_an_unchanged_file_stores_nothing_again() -> None:
+    async with open_site() as site:
+        etags = {(await upload(site)).headers["etag"] for _ in range(2)}
+        assert (len(etags), await chunk_count(site)) == (1, 5)
+
+
+@pytest.mark.parametrize(("id_", "status"), [("right", 201), ("wrong", 503)])
+async def test_an_upload_during_the_erasure_of_an_equal_file_is_whole_or_refused(id_: str, status: int) -> None:
+    async def pieces() -> AsyncIterator[bytes]:
+        yield SCAN[:-9]
+        await until(lambda: len(stored) == 8)
+        await expunge(site, "Binary/wrong/", expungeEverything=True)
+        yield SCAN[-9:]
+
+    async def note_stored(*arguments: Any) -> bytes:
+        stored.append(await store_chunk(*arguments))
+        return stored[-1]
+
+    stored: list[bytes] = []
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(large_files, "store_chunk", note_stored)
+        async with open_site() as site:
+            await upload(site, id_="wrong")
+            assert (await upload(site, pieces(), id_=id_)).status_code == status
+            if status == 503:
+                await upload(site, id_=id_)
+            assert (await download(site, id_), await chunk_count(site)) == (SCAN, 5)

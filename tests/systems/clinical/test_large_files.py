@@ -5,6 +5,7 @@ import gzip
 import json
 from base64 import b64decode, b64encode, encodebytes
 from collections.abc import AsyncIterator
+from hashlib import sha256
 from http import HTTPStatus
 from pathlib import Path
 from random import Random
@@ -15,7 +16,7 @@ from ropewalk.core.codec import decode_value, encode_value
 from ropewalk.storage.local.memory import MemorySegmentStore
 from ropewalk.storage.local.sqlite import SqliteEngine
 from ropewalk.systems.clinical.limits import BINARY_BYTES_MAX
-from ropewalk.systems.clinical.machine.chunks import CHUNK_BYTES, CHUNK_KEY, file_in
+from ropewalk.systems.clinical.machine.chunks import CHUNK_BYTES, CHUNK_KEY, Manifest, file_in
 from ropewalk.systems.clinical.machine.versions import Versions
 from ropewalk.systems.clinical.site.binary_reader import decoded, string_start
 from ropewalk.systems.clinical.site.outcomes import Refused
@@ -176,3 +177,9 @@ def test_a_stored_log_with_a_file_in_chunks_is_read() -> None:
     file = file_in(content("Binary/scan"))
     assert file is not None
     assert (file.size, content(CHUNK_KEY + content(CHUNK_KEY + file.manifest).hex())) == (4, b"scan")
+
+
+def test_a_stored_manifest_is_read_with_or_without_a_salt() -> None:
+    digest = sha256(b"scan").digest()
+    assert Manifest.decode(digest * 2) == ([digest.hex()] * 2, b"")
+    assert Manifest.decode(digest + b"0123456789abcdef") == ([digest.hex()], b"0123456789abcdef")

@@ -259,3 +259,19 @@ def test_an_empty_bundle_gets_a_valid_answer_and_an_empty_etag_replaces_nothing(
             assert "Invalid If-Match" in told
 
     asyncio.run(main())
+
+
+def test_a_conditional_update_may_have_a_foreign_id_but_not_another_record_s() -> None:
+    def update(id_: str) -> Json:
+        return entry("PUT", "Patient?identifier=a", patient(id_, identifier=[{"value": "a"}], gender="other"))
+
+    async def main() -> None:
+        async with open_site() as site:
+            for id_ in "ab":
+                await site.put(patient(id_, identifier=[{"value": id_}]))
+            bundle = {"resourceType": "Bundle", "type": "transaction", "entry": [update("b")]}
+            assert "the id of Patient/b" in await site.refused(HTTPStatus.BAD_REQUEST, "POST", "", bundle)
+            await sent(site, "transaction", update("elsewhere"))
+            assert await site.keys("Patient?gender=other") == ["Patient/a"]
+
+    asyncio.run(main())

@@ -206,3 +206,44 @@ async def test_an_allergy_that_another_replaces_by_its_identifier_gets_a_warning
         await unpack(site, summary(1, allergy("latex", identifier=identifiers(row="1"))))
         [warning] = (await unpack(site, summary(2, allergy("peanut", identifier=identifiers(row="1")))))["warning"]
         assert "differs in code" in warning
+
+
+def care_until(end: str) -> Json:
+    return {"event": [{"period": {"start": "2020-01-01", "end": end}}], **FULL}
+
+
+@pytest.mark.parametrize("step", [1, -1])
+async def test_a_new_summary_of_an_old_visit_is_the_earlier_one(step: int) -> None:
+    prescription = identifiers(rx="1")
+    current = summary(1, drug("warfarin"), drug("5 mg", identifier=prescription), **care_until("2026-03-01"))
+    old_visit = summary(9, drug("ibuprofen"), drug("2 mg", identifier=prescription), **care_until("2024-04-02"))
+    async with open_site() as site:
+        for document in (current, old_visit)[::step]:
+            await unpack(site, document)
+        assert await texts(site, ACTIVE) == ["5 mg", "warfarin"]
+
+
+@pytest.mark.parametrize("step", [1, -1])
+@pytest.mark.parametrize("end", ["2026-02-20", "2026-02-21", "2027-01-01"])
+async def test_a_summary_of_the_same_or_later_care_is_the_later_one(end: str, step: int) -> None:
+    prescription = identifiers(rx="1")
+    first = summary(1, drug("warfarin"), drug("2 mg", identifier=prescription), **care_until("2026-02-20"))
+    second = summary(2, drug("5 mg", identifier=prescription), **care_until(end))
+    async with open_site() as site:
+        for document in (first, second)[::step]:
+            await unpack(site, document)
+        assert await texts(site, ACTIVE) == ["5 mg"]
+
+
+async def test_only_its_own_section_states_a_list() -> None:
+    def section(code: str) -> Json:
+        return {"code": coded(code), "entry": [{"reference": "Condition/sprain"}]}
+
+    sprain = ASTHMA | {"id": "sprain", "code": {"text": "sprain"}}
+    async with open_site() as site:
+        await unpack(site, summary(1, ASTHMA, **FULL))
+        answer = await unpack(site, summary(2, sprain, section=[section("46240-8")], **FULL))
+        assert (len(answer["missing"]), answer["retired"]) == (1, [])
+        nested = {"code": coded("46240-8"), "section": [section("11450-4")]}
+        await unpack(site, summary(3, sprain, section=[nested], **FULL))
+        assert await texts(site, "Condition?_tag:not=retired") == ["sprain"]

@@ -221,6 +221,7 @@ class _Loaded(msgspec.Struct):
     callback=source_name,
     help="Put this name before each id, also in links: Patient/1001 becomes Patient/NAME.1001.",
 )
+@click.option("--local-ids", is_flag=True, help="Links mean this server's ids, even if a --source has the same ones.")
 @click.option("--replace", is_flag=True, help="Replace records even if they are newer, edited, or of another source.")
 @click.option("--unpack", is_flag=True, help="Store the entries of documents as records too, for searches to find.")
 @click.option(
@@ -247,6 +248,7 @@ def load(
     url: str,
     as_json: bool,
     source: str = "",
+    local_ids: bool = False,
     replace: bool = False,
     unpack: bool = False,
     retire_missing: bool = False,
@@ -278,6 +280,8 @@ def load(
         raise click.UsageError("--retire-missing, --patient and --new-patient need --unpack.")
     if subject and new_patient:
         raise click.UsageError("Use --patient or --new-patient, not both.")
+    if local_ids and (source or remote):
+        raise click.UsageError("--local-ids doesn't go with --source or --from, which rename all ids.")
     if same_person and not link:
         raise click.UsageError("--same-person needs --link.")
     base, id_ = base_and_patient(remote) if remote else ("", "")
@@ -293,7 +297,8 @@ def load(
             download = PatientDownload(server, id_, stack.enter_context(TemporaryFile()))
             with nullcontext() if as_json else spinner(f"fetching {remote}"):
                 download.run()
-        check, input_ = SourceCheck(client, any_site=source != ""), _Input(files, download, source, unpack=unpack)
+        check = SourceCheck(client, any_site=source != "", local_ids=local_ids)
+        input_ = _Input(files, download, source, unpack=unpack)
         if (subject or new_patient) and sum(is_packed_document(bytes(it.content)) for it in input_.unchanged()) != 1:
             raise click.UsageError("--patient and --new-patient need exactly one document.")
         if source:
@@ -770,7 +775,7 @@ class _Input:
 
 
 def _replacements(items: Iterable[_Sent], show: Callable[[int, _Loaded], None]) -> Iterator[Replacement]:
-    """Yield the writes that name their record."""
+    """Yield the writes of the input."""
     for sent in items:
         show(sent.file, _Loaded())
         if not sent.kind:
@@ -780,6 +785,8 @@ def _replacements(items: Iterable[_Sent], show: Callable[[int, _Loaded], None]) 
             if entry.request.method in _REPLACING:
                 content = bytes(entry.resource) if entry.request.method == "PUT" else b""
                 yield Replacement(f"{sent.where}: Bundle.entry[{at}]", entry.request.url, content, sent.file)
+            elif entry.request.method == "POST":
+                yield Replacement(f"{sent.where}: Bundle.entry[{at}]", "", bytes(entry.resource), sent.file)
 
 
 def _read(path: Path, left_out: _LeftOut, *, quiet: bool) -> Iterator[_Sent]:

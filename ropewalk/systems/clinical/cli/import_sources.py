@@ -28,7 +28,7 @@ from ropewalk.systems.clinical.machine.versions import is_version_id
 from ropewalk.systems.clinical.site.links import references_of, relinked, urls_of
 from ropewalk.systems.clinical.site.origins import ORIGIN_URL, Origin, content_checksum, origins_of, with_origins
 from ropewalk.systems.clinical.site.resources import UNPACKED_FOR
-from ropewalk.systems.clinical.site.same_record import contradicts, has_uuid, shows_one_record
+from ropewalk.systems.clinical.site.same_record import common_patient, contradicts, has_uuid, shows_one_record
 
 _SOURCE: Final = re.compile("[A-Za-z0-9-]{1,27}")
 """The name of a source. With a dot and a UUID it fits an id."""
@@ -38,13 +38,15 @@ ANY_ID: Final = re.compile(r"(?!\$|_history|_search)[^/?#:|\s\x00-\x1f]+")
 
 _ID: Final = re.compile("[A-Za-z0-9.-]{1,64}")
 _LINK: Final = re.compile(rf"(https?://.+/)?([A-Z][A-Za-z]+)/({ANY_ID.pattern})(?:/_history/[^#]*)?")
+_BUNDLE: Final = re.compile(rb'"resourceType"\s*:\s*"Bundle"')
+_PATIENT: Final = "Patient/"
 _STATUSES: Final = json_with(entry=[json_with(response=json_with(status=str))])
 
 
 class Replacement(NamedTuple):
     """A write of the record `key` at a place of the input. `content` is empty for a patch or a deletion.
 
-    `url` is the resource's URL at its source, if the input has it.
+    `key` is empty if the server will choose the id. `url` is the resource's URL at its source, if the input has it.
     """
 
     where: str
@@ -54,6 +56,13 @@ class Replacement(NamedTuple):
     url: str = ""
 
 
+class _Doubt(NamedTuple):
+    """A clash of two records. If both are about one `patient`, that patient's own record can dispel it."""
+
+    text: str
+    patient: str
+
+
 class SourceCheck:
     """The check of an import's writes against the server's records.
 
@@ -61,9 +70,10 @@ class SourceCheck:
     link to one, and `warning` says if the site is behind others.
     """
 
-    def __init__(self, client: CommandClient, *, any_site: bool) -> None:
+    def __init__(self, client: CommandClient, *, any_site: bool, local_ids: bool = False) -> None:
         self._client = client
-        self._path = f"/fhir/$check-import{'?anySite=true' if any_site else ''}"
+        options = {name: "true" for name, is_set in (("anySite", any_site), ("localIds", local_ids)) if is_set}
+        self._path = f"/fhir/$check-import?{urlencode(options)}"
         self.existing: set[str] = set()
         self.clashes: list[str] = []
         self.warning = ""
@@ -73,7 +83,7 @@ class SourceCheck:
         self._repeated: set[str] = set()
         """The records that several files have."""
         self._links: dict[tuple[str, str], str] = {}
-        """The first place of each link in a new record, by the target's key and its URL at the source."""
+        """The first place of each link in a new record, by the target's key and its URL at the source, if known."""
 
     def run(self, writes: Callable[[], Iterable[Replacement]]) -> None:
         """Check the writes against the server, and against those of the other files."""
@@ -86,12 +96,12 @@ class SourceCheck:
         """Note a record's relative links, which mean records of the server that it came from."""
         own = _LINK.fullmatch(new.url)
         # The links in a document or message are to its own entries.
-        if self._is_named or own is None or not own[1] or own[2] == "Bundle":
+        if self._is_named or _BUNDLE.search(new.content):
             return
         for link in map(_LINK.fullmatch, references_of(new.content)):
             if link and not link[1] and link[2] in RESOURCES and _ID.fullmatch(link[3]) and not has_uuid(link[3]):
                 key = f"{link[2]}/{link[3]}"
-                self._links.setdefault((key, own[1] + key), new.where)
+                self._links.setdefault((key, own[1] + key if own and own[1] else ""), new.where)
 
     def _check_links(self) -> None:
         """Ask the server about the links' targets. One that the input has was compared with the stored one."""
@@ -102,22 +112,29 @@ class SourceCheck:
             )
             for (_, _, where), response in zip(batch, responses, strict=True):
                 if "outcome" in response:
-                    text = response["outcome"]["issue"][0]["diagnostics"]
-                    self.clashes.append(f"{where}: {text} If both are one record, add it to this import.")
+                    self.clashes.append(f"{where}: {response['outcome']['issue'][0]['diagnostics']}")
 
     def _check_repeated(self, writes: Iterable[Replacement]) -> None:
         last: dict[str, Replacement] = {}
+        doubts, confirmed = list[_Doubt](), set[str]()
         for each in (it for batch in _batches(writes) for it in batch if it.content and it.key in self._repeated):
             earlier, last[each.key] = last.get(each.key, each), each
-            if earlier.file != each.file:
-                one, other = _compared(each), _compared(earlier)
-                if contradicts(one, other) or not shows_one_record(one, other):
-                    text = f"{each.key} is also in {earlier.where}, and nothing shows that both are one record."
-                    self.clashes.append(f"{each.where}: {text}")
+            if earlier.file == each.file:
+                continue
+            one, other = _compared(each), _compared(earlier)
+            text = f"{each.where}: {each.key} is also in {earlier.where}, and nothing shows that both are one record."
+            if contradicts(one, other):
+                doubts.append(_Doubt(text, ""))
+            elif not shows_one_record(one, other):
+                doubts.append(_Doubt(text, common_patient(one, other)))
+            elif each.key.startswith(_PATIENT):
+                confirmed.add(each.key)
+        self.clashes += [each.text for each in doubts if each.patient not in confirmed]
 
     def _check_stored(self, writes: Iterable[Replacement]) -> None:
         """Ask the server about the writes. A resource is sent only if its id is taken."""
-        for batch in _batches(writes):
+        doubts, confirmed = list[_Doubt](), set[str]()
+        for batch in _batches(self._with_keys(writes)):
             self._repeated.update(it.key for it in batch if self._files.setdefault(it.key, it.file) != it.file)
             responses = self._responses(batch, with_resources=False)
             taken = [each for each, response in zip(batch, responses, strict=True) if response["status"][:3] != "201"]
@@ -127,7 +144,20 @@ class SourceCheck:
                     self._note_links(each)
             for each, response in zip(taken, self._responses(taken, with_resources=True), strict=True):
                 if "outcome" in response:
-                    self.clashes.append(f"{each.where}: {response['outcome']['issue'][0]['diagnostics']}")
+                    text, patient = response["outcome"]["issue"][0]["diagnostics"], response.get("location", "")
+                    advice = f" If it is an update, add its source's {patient} to this import." if patient else ""
+                    doubts.append(_Doubt(f"{each.where}: {text}{advice}", patient))
+                elif each.content and each.key.startswith(_PATIENT):
+                    confirmed.add(each.key)
+        self.clashes += [each.text for each in doubts if each.patient not in confirmed]
+
+    def _with_keys(self, writes: Iterable[Replacement]) -> Iterator[Replacement]:
+        """Yield the writes that name their record, and note the links of the others."""
+        for each in writes:
+            if "/" in each.key.partition("?")[0].strip("/"):
+                yield each
+            else:
+                self._note_links(each)
 
     def own_copies(self, resources: Iterable[bytes]) -> Iterator[tuple[str, str]]:
         """Yield the key of each resource that is a copy of one of the server's records, and that record's key."""

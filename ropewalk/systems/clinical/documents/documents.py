@@ -19,9 +19,9 @@ from ropewalk.systems.clinical.documents.traits import Traits
 from ropewalk.systems.clinical.fhir.codec import Resource, read, read_roughly, write
 from ropewalk.systems.clinical.fhir.definitions import RESOURCES
 from ropewalk.systems.clinical.site.links import references_of, relinked, urls_of
-from ropewalk.systems.clinical.site.origins import Origin, content_checksum, origins_of
+from ropewalk.systems.clinical.site.origins import Age, Origin, content_checksum, origins_of
 from ropewalk.systems.clinical.site.outcomes import Refused, refused
-from ropewalk.systems.clinical.site.resources import UNPACKED_FOR
+from ropewalk.systems.clinical.site.resources import UNPACKED_FOR, first_ms, last_ms
 
 UNPACKED_KEY: Final = re.compile("Bundle/document-[0-9a-f]{32}")
 """The key of the original of an unpacked document."""
@@ -60,7 +60,7 @@ def unpacked_origin(resource: Resource) -> Origin | None:
 class DocumentBundle:
     """A valid Bundle that is to be unpacked. Raises Refused if it is no document.
 
-    `key` is that of its original, and `time` says how current it is. `resources` are those to unpack, by the index of
+    `key` is that of its original, and `time` says when it was made. `resources` are those to unpack, by the index of
     their entry. `warnings` are for its sender. So are `doubts`, which are about who its patients are.
     """
 
@@ -107,6 +107,19 @@ class DocumentBundle:
         extensions = [each for each in meta.get("extension", ()) if each.get("url") != UNPACKED_FOR]
         extensions += [{"url": UNPACKED_FOR, "valueReference": each} for each in references]
         return self.bundle | {"id": self._id, "meta": meta | {"extension": extensions}}
+
+    @property
+    def age(self) -> Age:
+        """How current its entries are: the end of the care that it covers, and then the time when it was made.
+
+        A summary of an old visit may be made today. Two summaries of one visit differ only by the second time.
+        """
+        made_ms = first_ms(self.time)
+        periods = [each["period"] for each in self.resources[0].get("event", ()) if "period" in each]
+        ends_ms = [last_ms(each.get("end", "")) for each in periods]
+        if made_ms is None or not ends_ms:
+            return Age(made_ms, made_ms)
+        return Age(min(made_ms, max(made_ms if each is None else each for each in ends_ms)), made_ms)
 
     @property
     def url(self) -> str:

@@ -139,13 +139,16 @@ class SummarySeries:
         """Return the newest summary that may be of the document's series."""
         compositions = [each.resource for each in records if each.resource["resourceType"] == _COMPOSITION]
         origins = [it for each in compositions for it in origins_of(each)[-1:] if it.record not in self._withdrawn]
-        if self._own.key not in self._withdrawn:
-            origins = [each for each in origins if self._own.age.is_before(each.age)]
+        latest = None if self._own.key in self._withdrawn else self._own
         for origin in sorted(origins, key=lambda each: each.age.time_ms or 0, reverse=True):
+            # An origin has the time when its document was made, and no document covers later care.
+            if latest and origin.age.is_before(latest.age):
+                break
             summary = await self._summary(origin.record)
-            if summary and summary.relation(self._own) != Relation.OTHER:
-                return summary
-        return self._own
+            is_of_series = summary and summary.relation(self._own) != Relation.OTHER
+            if summary and is_of_series and (latest is None or latest.age.is_before(summary.age)):
+                latest = summary
+        return latest or self._own
 
     async def _lack(self, record: _Record, latest: Summary) -> _Lack | None:
         """Return None unless a record is from an earlier summary of the series, and the latest has not renewed it."""
@@ -156,7 +159,7 @@ class SummarySeries:
             return None
         source, creator = await self._summary(last), await self._summary(first)
         relations = [each.relation(latest) if each else Relation.UNKNOWN for each in (source, creator)]
-        age = unedited.age if unedited else source.age if source else latest.age
+        age = source.age if source else unedited.age if unedited else latest.age
         if relations[0] == Relation.OTHER or latest.age.is_before(age):
             return None
         # An entry with its identifier has not replaced such a record, and has its own warning.

@@ -14,7 +14,7 @@ from ropewalk.systems.clinical.documents.concepts import codes_in, concept_of, i
 from ropewalk.systems.clinical.documents.documents import DocumentBundle, identifiers_in
 from ropewalk.systems.clinical.fhir.codec import Resource
 from ropewalk.systems.clinical.fhir.index_entries import caseless
-from ropewalk.systems.clinical.site.origins import Origin, content_checksum
+from ropewalk.systems.clinical.site.origins import content_checksum
 
 LISTS: Final = {
     "MedicationStatement": ("10160-0", "no-medication-info"),
@@ -63,7 +63,7 @@ class Summary:
         composition = document.resources[0]
         self.key = document.key
         self.time = document.time
-        self.age = Origin("", lastUpdated=document.time).age
+        self.age = document.age
         self.status: str = composition.get("status", "")
         self._type: Resource = composition.get("type", {})
         self.is_full = not _FULL_SUMMARIES.isdisjoint(codes_in(self._type))
@@ -144,9 +144,18 @@ def _is_unstated(type_: str, composition: Resource, entries: Sequence[Resource])
     listed = [each for each in entries if LISTS[each["resourceType"]][0] == section_code]
     if any({no_information, _NO_INFORMATION} & codes_in(concept_of(each)) for each in listed):
         return True
-    all_sections = composition.get("section", ())
+    all_sections = [*_sections_in(composition)]
     sections = [each for each in all_sections if section_code in codes_in(each.get("code", {}))]
+    if not sections and any(codes_in(each.get("code", {})) for each in all_sections):
+        # A visit's diagnosis or an order in the plan of care is no list of all problems or drugs.
+        return True
     empty = [each for each in sections if "entry" not in each and "section" not in each]
     if empty:
         return any("nilknown" not in codes_in(each.get("emptyReason", {})) for each in empty)
     return bool(all_sections) and not listed
+
+
+def _sections_in(element: Resource) -> Iterator[Resource]:
+    for section in element.get("section", ()):
+        yield section
+        yield from _sections_in(section)

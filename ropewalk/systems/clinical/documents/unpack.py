@@ -29,6 +29,7 @@ from ropewalk.systems.clinical.documents.document_patients import named_patient,
 from ropewalk.systems.clinical.documents.document_repairs import repaired
 from ropewalk.systems.clinical.documents.documents import DocumentBundle, document_id, identifiers_in, unpacked_origin
 from ropewalk.systems.clinical.documents.missing_records import Comparison, SummarySeries
+from ropewalk.systems.clinical.documents.stored_documents import stored_document
 from ropewalk.systems.clinical.documents.summaries import IN_ERROR, LISTS
 from ropewalk.systems.clinical.documents.traits import PEOPLE, Traits
 from ropewalk.systems.clinical.documents.withdrawals import undo, withdrawn_documents
@@ -50,7 +51,7 @@ from ropewalk.systems.clinical.site.bodies import body_in, parsed, raise_if_wron
 from ropewalk.systems.clinical.site.events import is_record
 from ropewalk.systems.clinical.site.ignored import ignored_in_document, ignored_parameters
 from ropewalk.systems.clinical.site.large_files import stored_apart
-from ropewalk.systems.clinical.site.origins import Origin, content_checksum, with_origins
+from ropewalk.systems.clinical.site.origins import Age, Origin, content_checksum, with_origins
 from ropewalk.systems.clinical.site.outcomes import FHIR, Refused, fhir_response, refused
 from ropewalk.systems.clinical.site.requests import FhirRequest, operation
 from ropewalk.systems.clinical.site.resources import UNPACKED_FOR, change_of, resource_in
@@ -338,6 +339,14 @@ async def _changes(
     """Return the writes of a document's records by their keys, and the patients of all its records."""
     changes: dict[str, Change] = {}
     patients: dict[str, None] = {}
+    ages: dict[str, Age] = {}
+
+    async def is_outdated(origin: Origin) -> bool:
+        if origin.record not in ages:
+            source = await stored_document(caller, origin.record)
+            ages[origin.record] = source.age if source else origin.age
+        return origin.record in withdrawn or ages[origin.record].is_before(document.age)
+
     for number in document.resources:
         await asyncio.sleep(0)
         record = document.record(number, known)
@@ -348,7 +357,7 @@ async def _changes(
         patients.update(dict.fromkeys(change.patients))
         if not stored:
             changes[change.key] = change
-        elif _is_superseded(stored, record, origin, withdrawn):
+        elif (last := _replaceable_origin(stored, record)) and await is_outdated(last):
             changes[change.key] = change
             if elements := ", ".join(_doubtful_elements(record, resource_in(stored))):
                 text = f"Bundle.entry[{number}] replaces {change.key} by its identifier, but differs in {elements}."
@@ -359,14 +368,13 @@ async def _changes(
     return changes, [*patients]
 
 
-def _is_superseded(stored: Versions, record: Resource, origin: Origin, withdrawn: Collection[str]) -> bool:
-    """Return True if a stored record is an unedited one of an older document than `origin`, or a withdrawn one."""
+def _replaceable_origin(stored: Versions, record: Resource) -> Origin | None:
+    """Return the origin of a stored record that is an unedited one of a document, and has an entry's identifier."""
     resource = resource_in(stored)
     # A patient whom the sender has named would otherwise lose the identifiers by which its own source finds it.
     if is_conflict(stored) or {*identifiers_in(record)}.isdisjoint(identifiers_in(resource)):
-        return False
-    last = unpacked_origin(resource)
-    return last is not None and (last.age.is_before(origin.age) or last.record in withdrawn)
+        return None
+    return unpacked_origin(resource)
 
 
 async def _originals(
@@ -384,7 +392,7 @@ async def _originals(
             "securityContext": {"reference": document.key},
             "data": b64encode(write(invalid)).decode(),
         }
-        changes.append(change_of(await stored_apart(caller, file), bundle["id"]))
+        changes.append(change_of(await stored_apart(caller, _file_key(document), file), bundle["id"]))
     return changes
 
 

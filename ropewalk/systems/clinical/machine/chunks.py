@@ -1,12 +1,14 @@
 """The stored form of a file that is too large for one resource: chunks, named by their SHA-256.
 
     "Binary/scan"       {"contentType": …, "_data": {"extension": [{"url": FILE_URL, "valueString": "SIZE/DIGEST"}]}}
-    "#chunks/DIGEST"    the manifest: the 32-byte digests of the file's chunks, in order
+    "#chunks/DIGEST"    the manifest: the 32-byte digests of the file's chunks, in order, and a salt of 16 bytes
     "#chunks/…"         one chunk of the file
     "uploaded/DIGEST"   when that chunk was last sent
 
 Chunks are values of the site's state. So they lie in its segment store, are part of its backups, and reach other
-sites before the Binary that was written after them. Equal chunks are stored once, and never conflict.
+sites before the Binary that was written after them. A chunk's digest is that of the salt and its content. The
+salt comes from the Binary's key, so its versions share their equal chunks, and its erasure takes none of another
+Binary. The manifests of releases up to 0.10.0 have no salt, and their files may share chunks.
 
 Checked by: tests/systems/clinical/test_large_files.py
 """
@@ -29,6 +31,9 @@ CHUNK_KEY: Final = "#chunks/"
 FILE_URL: Final = "urn:ropewalk:file"
 """The URL of the extension that stands for a large file's `data`."""
 
+SALT_BYTES: Final = 16
+
+_DIGEST_BYTES: Final = 32
 _FILE: Final = re.compile("([0-9]{1,18})/([0-9a-f]{64})")
 _MARK: Final = FILE_URL.encode()
 
@@ -38,6 +43,19 @@ class ChunkedFile(NamedTuple):
 
     size: int
     manifest: str
+
+
+class Manifest(NamedTuple):
+    """The digests of a file's chunks in hexadecimal, and their salt."""
+
+    digests: list[str]
+    salt: bytes
+
+    @classmethod
+    def decode(cls, content: bytes) -> "Manifest":
+        """Parse the content of a manifest."""
+        end = len(content) - len(content) % _DIGEST_BYTES
+        return cls([content[at : at + _DIGEST_BYTES].hex() for at in range(0, end, _DIGEST_BYTES)], content[end:])
 
 
 def upload_key(chunk_key: str) -> str:

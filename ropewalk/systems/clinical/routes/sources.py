@@ -7,24 +7,32 @@ Each entry of the response has a status:
     304    it has or had the version that `ifMatch` and `ifModifiedSince` describe, so a copy of that came from here
     409    nothing shows that both are one record, or the caller may not read it, and so may confirm no guess
 
-An entry with a `fullUrl` asks about a link to that URL instead. It gets 409 if the record was imported only from
-other URLs and the caller may read it, and otherwise 200.
+A 409 has a `location` if only evidence is lacking, and both records are about that patient. They are one record if
+the import also has the patient, who is the stored one.
+
+An entry with the method GET asks about a link instead, whose URL at its source may be the `fullUrl`. It gets 409 if
+the caller may read the record, and that was imported only from other URLs, or a named source has its id too.
+Otherwise it gets 200.
 
 Checked by: tests/systems/clinical/cli/test_import_sources.py
 """
 
+from functools import partial
 from http import HTTPStatus
 from typing import Final
 
 import msgspec
 from starlette.responses import Response
 
-from ropewalk.runtime import Parameter
+from ropewalk.runtime import Operation, Parameter
+from ropewalk.storage import IndexRange, InvertedIndex
 from ropewalk.systems.clinical.fhir.codec import Resource, read_roughly, write
 from ropewalk.systems.clinical.fhir.outcomes import Problem, outcome
 from ropewalk.systems.clinical.limits import BUNDLE_BYTES_MAX, PAGE_MAX
 from ropewalk.systems.clinical.machine.consents import EMERGENCY
 from ropewalk.systems.clinical.machine.versions import Versions, key_of_version, unpacked
+from ropewalk.systems.clinical.search.search import AT_SOURCE
+from ropewalk.systems.clinical.search.search_index import Finder
 from ropewalk.systems.clinical.site.bodies import body_in, parsed
 from ropewalk.systems.clinical.site.disclosure import audit_denial
 from ropewalk.systems.clinical.site.events import is_record
@@ -33,17 +41,30 @@ from ropewalk.systems.clinical.site.origins import origins_of
 from ropewalk.systems.clinical.site.outcomes import fhir_response, refused
 from ropewalk.systems.clinical.site.requests import FhirRequest, note, operation
 from ropewalk.systems.clinical.site.resources import first_ms
-from ropewalk.systems.clinical.site.same_record import contradicts, has_same_origin, is_equal, shows_one_record
+from ropewalk.systems.clinical.site.same_record import (
+    common_patient,
+    contradicts,
+    has_same_origin,
+    is_equal,
+    shows_one_record,
+)
 from ropewalk.systems.clinical.site.strong import creators_of
 
 _DENIED: Final = "exists, and can't be compared because a consent denies this caller access"
 _UNREADABLE: Final = "exists, and can't be compared because this caller may not read it"
+_NO_EVIDENCE: Final = "is stored with other content, and nothing but the id shows that both are one record"
+
+_PARAMETERS: Final = (
+    Parameter("anySite", "The ids have their source's name, so ignore which site created a record.", bool),
+    Parameter("localIds", "Links mean this server's ids, even if a named source has the same ones.", bool),
+)
 
 
 class _Request(msgspec.Struct):
     url: str
     ifMatch: str = ""
     ifModifiedSince: str = ""
+    method: str = "PUT"
 
 
 class _Candidate(msgspec.Struct):
@@ -56,12 +77,21 @@ class _Candidates(msgspec.Struct):
     entry: list[_Candidate]
 
 
-async def _check_import(caller: FhirRequest) -> Response:
+def check_import_operation(finder: Finder) -> Operation:
+    """Return the operation. It must run on the node that has the search index."""
+    summary, check = (
+        "Find the entries of a bundle that would replace records of another source",
+        partial(_check, finder),
+    )
+    return operation("POST", "/fhir/$check-import", summary, "operation", check, more=_PARAMETERS)
+
+
+async def _check(finder: Finder, caller: FhirRequest) -> Response:
     entries = _entries_in(await body_in(caller.http, bytes_max=BUNDLE_BYTES_MAX))
     keys = [each.request.url for each in entries]
     caller.ask_for("$check-import")
     if caller.rights is not None:
-        for key in (each.request.url for each in entries if not each.fullUrl):
+        for key in (each.request.url for each in entries if each.request.method != "GET"):
             caller.rights.check(key.partition("/")[0], "u")
     await caller.reach_token()
     creators = dict(zip(keys, await creators_of(caller.service, keys), strict=True))
@@ -69,18 +99,21 @@ async def _check_import(caller: FhirRequest) -> Response:
     is_named = caller.http.query_params.get("anySite") == "true"
     site = "" if caller.homes is None or is_named else caller.homes.site
     denied = await caller.denied(keys)
+    has_links = any(each.request.method == "GET" for each in entries)
+    has_local_ids = caller.http.query_params.get("localIds") == "true"
+    index = await finder.caught_up(caller.service) if has_links and not has_local_ids else None
     responses, compared = list[Resource](), list[str]()
     async for page in values_at(caller.service, keys):
         for key, versions in page:
             resource = entries[len(responses)].resource
             exists = bool(versions) and key not in hidden
             response: Resource = {"status": "200 OK" if exists else "201 Created"}
-            if url := entries[len(responses)].fullUrl:
-                response = {"status": "200 OK"}
-                is_readable = exists and key not in denied and (caller.rights is None or caller.rights.sees(key))
-                if is_readable and (other := await _other_origin(caller, key, versions, url)):
+            if entries[len(responses)].request.method == "GET":
+                response, url = {"status": "200 OK"}, entries[len(responses)].fullUrl
+                is_visible = exists and (caller.rights is None or caller.rights.sees(key))
+                if is_visible and (doubt := await _link_doubt(caller, key, versions, url, index, key in denied)):
                     compared.append(key)
-                    response = _conflict(f"It links to {url}, but the stored {key} came from {other}.")
+                    response = _conflict(doubt)
             elif exists and await _has_version(caller, entries[len(responses)].request, versions):
                 response = {"status": "304 Not Modified"}
             elif exists and resource is not None:
@@ -92,6 +125,8 @@ async def _check_import(caller: FhirRequest) -> Response:
                     reason = await _other_source(caller, key, versions, resource, other_site, is_named=is_named)
                 if reason:
                     response = _conflict(f"{key} {reason}.")
+                if reason == _NO_EVIDENCE and (patient := common_patient(resource, _resources(versions)[0])):
+                    response["location"] = patient
             responses.append({"response": response})
     for patient in sorted({denied[key] for key in compared if key in denied}):
         await audit_denial(caller, patient)
@@ -105,12 +140,26 @@ def _conflict(text: str) -> Resource:
     return {"status": "409 Conflict", "outcome": outcome([Problem("", "conflict", text)])}
 
 
-async def _other_origin(caller: FhirRequest, key: str, versions: Versions, url: str) -> str:
-    """Return a URL that a record was imported from, or "" if it has none, or any of its versions came from `url`."""
-    urls = _origin_urls(key, versions)
-    if url not in urls:
-        urls += _origin_urls(key, await earlier_versions(caller.service, key))
-    return "" if url in urls or not urls else urls[0]
+async def _link_doubt(
+    caller: FhirRequest, key: str, versions: Versions, url: str, index: InvertedIndex | None, is_denied: bool
+) -> str:
+    """Return why a link may not mean the stored record at `key`, or else "". `url` is its target at its source."""
+    if url and not is_denied:
+        urls = _origin_urls(key, versions)
+        if url not in urls:
+            urls += _origin_urls(key, await earlier_versions(caller.service, key))
+        if url in urls:
+            return ""
+        if urls:
+            return (
+                f"It links to {url}, but the stored {key} came from {urls[0]}. If both are one record, import it too."
+            )
+    if index is not None and index.count([IndexRange(AT_SOURCE, key, f"{key}\0")], limit=1):
+        return (
+            f"It links to {key}, and a source that was imported under its name has that id too. If it means this "
+            f"server's {key}, pass --local-ids."
+        )
+    return ""
 
 
 def _origin_urls(key: str, versions: Versions) -> list[str]:
@@ -160,18 +209,8 @@ async def _other_source(
         return ""
     if any(shows_one_record(new, old) for old in _resources(await earlier_versions(caller.service, key))):
         return ""
-    return "is stored with other content, and nothing but the id shows that both are one record"
+    return _NO_EVIDENCE
 
 
 def _resources(versions: Versions) -> list[Resource]:
     return [read_roughly(unpacked(each.content)) for each in versions if each.content]
-
-
-CHECK_IMPORT: Final = operation(
-    "POST",
-    "/fhir/$check-import",
-    "Find the entries of a bundle that would replace records of another source",
-    "operation",
-    _check_import,
-    more=(Parameter("anySite", "The ids have their source's name, so ignore which site created a record.", bool),),
-)

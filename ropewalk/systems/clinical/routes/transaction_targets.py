@@ -108,6 +108,8 @@ class Resolver:
             return Target(key or f"{type_}/{new_id(self._caller, self._request_id, number)}", is_there=key != "")
         if query and not id_:
             key = await self._match(entry, type_, query)
+            if key and method == "PUT" and "id" in resource:
+                await self._check_same(key, f"{type_}/{resource['id']}", where)
             if key or method == "DELETE":
                 return Target(key)
             if method == "PATCH":
@@ -124,6 +126,15 @@ class Resolver:
             text = f"{method} {request['url']} names no resource. Use a type and an id, as in Patient/17."
             raise refused(HTTPStatus.BAD_REQUEST, text, expression=f"{where}.request.url")
         return Target(f"{type_}/{id_}")
+
+    async def _check_same(self, matched: str, named: str, where: str) -> None:
+        """Raise Refused if a conditional update's resource has the id of another stored one than its match.
+
+        An unknown id is accepted, since programs leave their own ids in the resources that they send.
+        """
+        if named != matched and any(each.content for each in await self._caller.versions_of(named)):
+            text = f"{matched} matches, and the resource has the id of {named}. Correct the id, or leave it out."
+            raise refused(HTTPStatus.BAD_REQUEST, text, expression=f"{where}.resource.id")
 
     async def _resolve_references(self, entry: Resource) -> None:
         """Add an entry's conditional references, such as `Practitioner?identifier=17`, to the links."""

@@ -336,7 +336,7 @@ async def _change(
     renamed = links.seen_from(entry.get("fullUrl", ""))
     if request["method"] == "PATCH":
         return await patch_of(caller, key, value_in(_patch_in(entry["resource"])), seen, renamed=renamed)
-    resource = await stored_apart(caller, entry["resource"])
+    resource = await stored_apart(caller, key, entry["resource"])
     try:
         return await change_for(caller, resource, key.partition("/")[2], seen=seen, renamed=renamed)
     except Refused as error:

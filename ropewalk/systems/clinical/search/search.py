@@ -50,6 +50,9 @@ HAS_LINK: Final = "has-link"
 BLOCK: Final = "block"
 """The name of the index entries for the blocking keys by which `$match` finds a Patient."""
 
+AT_SOURCE: Final = "at-source"
+"""The name of the index entry with the key that a record has at its source, if an import has renamed it."""
+
 IN_CONFLICT: Final = "conflict"
 """The name of the index entry that marks records with conflicting versions."""
 

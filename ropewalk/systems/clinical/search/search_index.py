@@ -45,6 +45,7 @@ from ropewalk.systems.clinical.search.match_rules import Demographics
 from ropewalk.systems.clinical.search.search import (
     ABOUT,
     ALL,
+    AT_SOURCE,
     BLOCK,
     EVENT,
     EVENTS_FOUND_BY,
@@ -58,10 +59,11 @@ from ropewalk.systems.clinical.search.search import (
 )
 from ropewalk.systems.clinical.site.events import is_record, lines_of, records_in
 from ropewalk.systems.clinical.site.feed import feed_end, known_at
+from ropewalk.systems.clinical.site.origins import origins_of
 from ropewalk.systems.clinical.site.requests import IN_BUNDLE, OF_OPERATOR
 from ropewalk.systems.clinical.site.resources import is_undecided, siblings_in
 
-_FORM: Final = "6"
+_FORM: Final = "7"
 """The version of the entry format. Incrementing it makes every site rebuild its index."""
 
 _TOGETHER: Final = 1_024
@@ -448,4 +450,5 @@ def _entries(key: str, resource: dict[str, Any]) -> list[tuple[str, str]]:
     """Return a resource's entries, prefixed with its type, plus one entry that all resources of the type share."""
     type_ = key.partition("/")[0]
     blocks = [(BLOCK, each) for each in Demographics.of(resource).blocking_keys()] if type_ == "Patient" else []
-    return [(type_, ""), *[(f"{type_}.{name}", each) for name, each in index(resource)], *blocks]
+    renamed = [(AT_SOURCE, each.key) for each in origins_of(resource)[-1:] if each.key != key] if "." in key else []
+    return [(type_, ""), *[(f"{type_}.{name}", each) for name, each in index(resource)], *blocks, *renamed]

@@ -14,15 +14,24 @@ from typing import Final
 
 from starlette.responses import Response
 
-from ropewalk.core import NO_ID, Request, VectorClock, encode_message
+from ropewalk.core import NO_ID, Request, VectorClock, checksum, encode_message
 from ropewalk.errors import Damaged, NotAccepted, OutcomeUnknown
-from ropewalk.host import now_ns
+from ropewalk.host import now_ns, random_bytes
 from ropewalk.http import Download, check_size, deadline_s_of, requested_range, submit_requests
 from ropewalk.runtime import ServiceHandle
 from ropewalk.systems.clinical.fhir.codec import Resource, write
 from ropewalk.systems.clinical.fhir.validation import check
 from ropewalk.systems.clinical.limits import BINARY_BYTES_MAX, RESOURCE_BYTES_MAX, UPLOAD_S_MAX
-from ropewalk.systems.clinical.machine.chunks import CHUNK_BYTES, CHUNK_KEY, ChunkedFile, with_file, without_file
+from ropewalk.systems.clinical.machine.chunks import (
+    CHUNK_BYTES,
+    CHUNK_KEY,
+    SALT_BYTES,
+    ChunkedFile,
+    Manifest,
+    upload_key,
+    with_file,
+    without_file,
+)
 from ropewalk.systems.clinical.machine.messages import StoreChunk
 from ropewalk.systems.clinical.site.binaries import (
     BINARY,
@@ -44,7 +53,6 @@ _BASE64_BYTES_MAX: Final = FILE_BYTES_MAX * 4 // 3
 _JSON_BYTES_MAX: Final = 2 * BINARY_BYTES_MAX
 """The maximum size of a Binary in JSON. Base64 adds a third, and line breaks and escapes add more."""
 
-_DIGEST_BYTES: Final = 32
 _ADVICE: Final = f"A file may have up to {BINARY_BYTES_MAX:,} bytes. Divide it."
 
 
@@ -59,25 +67,27 @@ async def resource_sent(caller: FhirRequest) -> Resource:
     head = await _beyond(pieces, inline_max)
     if len(head) <= inline_max:
         return _valid((binary_of(http, head) if is_file else None) or parsed(head))
+    # A new Binary has no id yet. A retry with the same idempotency key is the same Binary.
+    owner = f"{BINARY}/{http.path_params['id']}".encode() if "id" in http.path_params else caller.request_id
     if is_file and not _begins_binary(head):
         binary = _valid(binary_of(http, b"") or {})
-        return with_file(binary, await _store(caller, _chained(head, pieces)))
+        return with_file(binary, await _store(caller, owner, _chained(head, pieces)))
     start = string_start(head, b"data")
     if start is None:
         body = await _beyond(_chained(head, pieces), RESOURCE_BYTES_MAX)
         check_size(len(body), bytes_max=RESOURCE_BYTES_MAX, advice="Only the data of a Binary may be larger.")
         return _valid(parsed(body))
     tail = bytearray()
-    file = await _store(caller, decoded(_chained(head[start:], pieces), tail))
+    file = await _store(caller, owner, decoded(_chained(head[start:], pieces), tail))
     return with_file(_valid(parsed(head[:start] + b"AAAA" + tail)), file)
 
 
-async def stored_apart(caller: FhirRequest, resource: Resource) -> Resource:
-    """Return a valid resource as it is to be written. A large file is stored, and the Binary refers to it."""
+async def stored_apart(caller: FhirRequest, key: str, resource: Resource) -> Resource:
+    """Return a valid resource as it is to be written at `key`. A large file is stored, and only referred to."""
     if resource["resourceType"] != BINARY or len(resource.get("data", "")) <= _BASE64_BYTES_MAX:
         return resource
     content = b64decode(resource["data"].encode("ascii", "ignore"))
-    return with_file(resource, await _store(caller, _chained(content)))
+    return with_file(resource, await _store(caller, key.encode(), _chained(content)))
 
 
 def _valid(binary: Resource) -> Resource:
@@ -107,30 +117,42 @@ async def _chained(first: bytes, rest: AsyncIterator[bytes] | None = None) -> As
             yield piece
 
 
-async def _store(caller: FhirRequest, pieces: AsyncIterator[bytes]) -> ChunkedFile:
+async def _store(caller: FhirRequest, owner: bytes, pieces: AsyncIterator[bytes]) -> ChunkedFile:
     """Store a file's chunks and its manifest, and allow the request to write a Binary that refers to them."""
     waiting, digests, size = bytearray(), list[bytes](), 0
+    salt = await _salt_of(caller.service, owner)
     until_ns = now_ns() + UPLOAD_S_MAX * 10**9
     async for piece in pieces:
         size += len(piece)
         check_size(size, bytes_max=BINARY_BYTES_MAX, advice=_ADVICE)
         waiting += piece
         while len(waiting) >= CHUNK_BYTES:
-            digests.append(await store_chunk(caller, bytes(waiting[:CHUNK_BYTES])))
+            digests.append(await store_chunk(caller, bytes(waiting[:CHUNK_BYTES]), salt))
             del waiting[:CHUNK_BYTES]
     if waiting:
-        digests.append(await store_chunk(caller, bytes(waiting)))
-    file = ChunkedFile(size, (await store_chunk(caller, b"".join(digests))).hex())
+        digests.append(await store_chunk(caller, bytes(waiting), salt))
+    file = ChunkedFile(size, (await store_chunk(caller, b"".join(digests) + salt)).hex())
     if now_ns() > until_ns:
         text = f"This upload took more than {UPLOAD_S_MAX // 3_600} hours. No record was changed. Divide the file."
         raise refused(HTTPStatus.BAD_REQUEST, text)
+    # The version that has these chunks too may have been erased meanwhile. Each chunk goes with its time of upload.
+    async for page in values_at(caller.service, [upload_key(each.hex()) for each in digests]):
+        if not all(uploads for _, uploads in page):
+            raise NotAccepted("An erasure has removed a part of this file. No record was changed. Retry.")
     caller.uploaded += (file,)
     return file
 
 
-async def store_chunk(caller: FhirRequest, content: bytes) -> bytes:
+async def _salt_of(service: ServiceHandle, owner: bytes) -> bytes:
+    """Return the salt of a Binary's chunks. There is none during an upgrade, since 0.10.0 can't verify them."""
+    if len({each.release for each in await service.cluster.living_members()}) > 1:
+        return b""
+    return random_bytes(SALT_BYTES) if owner == NO_ID else checksum(owner)[:SALT_BYTES]
+
+
+async def store_chunk(caller: FhirRequest, content: bytes, salt: bytes = b"") -> bytes:
     """Store one chunk, and return its digest. Raises NotAccepted if that takes too long."""
-    digest = sha256(content).digest()
+    digest = sha256(salt + content).digest()
     requests = [Request(NO_ID, encode_message(StoreChunk(CHUNK_KEY + digest.hex(), content)))]
     try:
         await submit_requests(caller.service, 0, requests, deadline_s=deadline_s_of(caller.http))
@@ -186,9 +208,9 @@ def _opening(binary: Resource) -> bytes:
 
 async def _content(caller: FhirRequest, file: ChunkedFile, start: int, stop: int) -> AsyncIterator[bytes]:
     """Yield the bytes of a file from `start` up to `stop`, a chunk at a time."""
-    manifest = await _chunk(caller, file.manifest)
+    digests, salt = Manifest.decode(await _chunk(caller, file.manifest))
     for number in range(start // CHUNK_BYTES, -(-stop // CHUNK_BYTES)):
-        chunk = await _chunk(caller, manifest[number * _DIGEST_BYTES : (number + 1) * _DIGEST_BYTES].hex())
+        chunk = await _chunk(caller, digests[number], salt)
         offset = number * CHUNK_BYTES
         yield chunk[max(start - offset, 0) : stop - offset]
 
@@ -196,12 +218,11 @@ async def _content(caller: FhirRequest, file: ChunkedFile, start: int, stop: int
 async def chunk_digests(service: ServiceHandle, manifest: str) -> list[str]:
     """Return the digests of the chunks that a manifest lists, or none if it is missing."""
     [[(_, versions)]] = [page async for page in values_at(service, [CHUNK_KEY + manifest])]
-    listed = versions[0].content if versions else b""
-    return [listed[start : start + _DIGEST_BYTES].hex() for start in range(0, len(listed), _DIGEST_BYTES)]
+    return Manifest.decode(versions[0].content).digests if versions else []
 
 
-async def _chunk(caller: FhirRequest, digest: str) -> bytes:
+async def _chunk(caller: FhirRequest, digest: str, salt: bytes = b"") -> bytes:
     for version in await caller.versions_of(CHUNK_KEY + digest):
-        if sha256(version.content).hexdigest() == digest:
+        if sha256(salt + version.content).hexdigest() == digest:
             return version.content
     raise Damaged(f"The chunk {digest} of a file is missing or damaged. Restore this site from a backup.")

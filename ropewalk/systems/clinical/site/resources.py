@@ -166,6 +166,12 @@ def first_ms(text: str) -> int | None:
     return None if span is None else span[0] - _EPOCH_MS
 
 
+def last_ms(text: str) -> int | None:
+    """Return the last millisecond of a date or time, since 1970, or None if it is invalid."""
+    span = time_span(text)
+    return None if span is None else span[1] - 1 - _EPOCH_MS
+
+
 def _without_version(reference: str) -> str:
     return reference.partition("/_history/")[0]
 

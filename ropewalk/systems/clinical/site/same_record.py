@@ -61,6 +61,12 @@ def shows_one_record(one: Resource, other: Resource) -> bool:
     return bool(shared) and all(own[each] == others[each] for each in shared)
 
 
+def common_patient(one: Resource, other: Resource) -> str:
+    """Return the key of the only patient whom both resources are about, or an empty string."""
+    patients = _patients(one)
+    return patients.pop() if len(patients) == 1 and patients == _patients(other) else ""
+
+
 def _is_equal_once_linked(sent: object, stored: object, name: str = "") -> bool:
     """Return True if two elements differ only in the URNs and searches that an import has replaced by links."""
     if isinstance(sent, dict) and isinstance(stored, dict):

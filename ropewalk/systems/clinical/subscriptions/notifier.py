@@ -18,6 +18,8 @@ from functools import partial
 from http import HTTPStatus
 from typing import Final
 
+from msgspec import UNSET
+
 from ropewalk.access import unseal
 from ropewalk.errors import NotAccepted, OutcomeUnknown, RopewalkError
 from ropewalk.host import now_ns
@@ -38,7 +40,7 @@ from ropewalk.systems.clinical.machine.versions import ResourceVersion, is_confl
 from ropewalk.systems.clinical.search.charts import Charts
 from ropewalk.systems.clinical.search.search_index import Finder
 from ropewalk.systems.clinical.site.disclosure import Disclosure
-from ropewalk.systems.clinical.site.feed import stored_version
+from ropewalk.systems.clinical.site.feed import stored_version, versions_beyond
 from ropewalk.systems.clinical.site.outcomes import FHIR, Refused
 from ropewalk.systems.clinical.site.requests import FhirRequest
 from ropewalk.systems.clinical.site.resources import add_conflict_tag, resource_in
@@ -73,8 +75,8 @@ _HAS_REJECTED: Final = (
 """The error names no record, since consents don't restrict who reads a Subscription."""
 
 _IS_FULL: Final = (
-    f"The endpoint has rejected {CONFIRMED_REJECTED_MAX:,} records, which are retried. A further large file that it "
-    "rejects is not retried: read it at this site. Any other rejection makes later notifications wait."
+    f"The endpoint has rejected {CONFIRMED_REJECTED_MAX:,} records, which are retried. So are further large files "
+    "that it rejects. Any other rejection makes later notifications wait."
 )
 
 
@@ -108,6 +110,7 @@ class Notifier:
         self._cursor = registration.cursor
         self._saved_after = registration.cursor.after
         self._rejected = set(registration.cursor.rejected)
+        self._files_after = registration.cursor.files_after
         self._resend_at_s = 0.0
         """The loop's time at which the rejected versions are due again."""
         self._resend_pause_s = _FIRST_PAUSE_S
@@ -155,7 +158,7 @@ class Notifier:
     def _lasting_error(self) -> str:
         if len(self._rejected) >= CONFIRMED_REJECTED_MAX:
             return _IS_FULL
-        return _HAS_REJECTED if self._rejected else ""
+        return _HAS_REJECTED if self._rejected or self._files_after is not UNSET else ""
 
     async def _follow(self) -> str:
         """Notify the next changes, or wait a while for some. Errors are raised, so the result is empty."""
@@ -173,7 +176,7 @@ class Notifier:
 
     async def _resend_rejected(self) -> None:
         """Forget the rejected versions that are outdated, and send the others again if they are due."""
-        if not self._rejected:
+        if not self._rejected and self._files_after is UNSET:
             self._resend_at_s, self._resend_pause_s = 0.0, _FIRST_PAUSE_S
             return
         if _now_s() < self._resend_at_s:
@@ -183,15 +186,29 @@ class Notifier:
             current = [(key, each) for each in await request.versions_of(key) if each.id == id_]
             if not await self._notify(current):
                 self._rejected.discard((key, id_))
+        if self._files_after is not UNSET and await self._resend_files(self._files_after):
+            self._files_after = UNSET
         await self._advance(self._position(), saves=True)
         self._resend_at_s = max(self._resend_at_s, _now_s() + self._resend_pause_s)
         self._resend_pause_s = min(2 * self._resend_pause_s, REJECTED_PAUSE_S_MAX)
+
+    async def _resend_files(self, clock: dict[str, int]) -> bool:
+        """Send the current large files beyond a vector clock again. Return True if the endpoint has accepted all."""
+        are_accepted = True
+        async for page in versions_beyond(self._node, clock, prefix=f"{self._search.type}/"):
+            files = [(key, it) for key, it in page if file_in(it.content) and (key, it.id) not in self._rejected]
+            async for key, stamp in self._matching(files):
+                delivery = await self._send(key, stamp)
+                if delivery is Delivery.FAILED:
+                    return False
+                are_accepted &= delivery is not Delivery.REFUSED
+        return are_accepted
 
     async def _advance(self, position: FeedPosition, *, saves: bool) -> None:
         after, clock = position
         # Only a notification changes the rejected versions, and each is followed by a save.
         rejected = tuple(sorted(self._rejected)) if saves else self._cursor.rejected
-        self._cursor = NotifiedCursor(after, clock, rejected)
+        self._cursor = NotifiedCursor(after, clock, rejected, self._files_after)
         if saves or after - self._saved_after >= _UNSAVED_EVENTS_MAX:
             await self._save(self._cursor)
             self._saved_after = after
@@ -263,8 +280,12 @@ class Notifier:
             self._rejected.add((key, stamp.id))
             return True
         version = await stored_version(self._node, key, stamp)
-        # The update of a large file has no data to lose, and an endpoint that wants the data will never accept it.
-        return bool(self._are_refusals_specific and version and file_in(version.content))
+        # An endpoint that wants a large file's data rejects every one, so any number of them must let others pass.
+        if not (self._are_refusals_specific and version and file_in(version.content)):
+            return False
+        if self._files_after is UNSET:
+            self._files_after = self._cursor.clock
+        return True
 
     def _is_refusal(self, answer: Answer) -> bool:
         # A 403 with a pause is a rate limit.

@@ -51,11 +51,13 @@ class NotifiedCursor(msgspec.Struct, frozen=True):
     """The changes that need no more notification: the events up to `after`, and all in the vector `clock`.
 
     The exceptions are in `rejected`: the ids of the versions that the endpoint has rejected, each after its key.
+    If that list had no room for a large file, those beyond the clock `files_after` are exceptions too.
     """
 
     after: int
     clock: dict[str, int]
     rejected: tuple[tuple[str, str], ...] = ()
+    files_after: dict[str, int] | msgspec.UnsetType = msgspec.UNSET
 
 
 class Registration(msgspec.Struct, frozen=True):

@@ -264,3 +264,37 @@ async def test_a_source_may_have_any_id(tmp_path: Path) -> None:
         assert await imported(site, tmp_path, [page], "--source", "ehr") == (0, 6, [])
         assert len(await site.keys("Observation?_include=Observation:patient")) == 6
         assert entries[0]["fullUrl"] in str([each["meta"] for each in await export_of(site)])
+
+
+async def test_a_source_s_next_export_may_change_any_record_of_its_patients(tmp_path: Path) -> None:
+    def export_of(mrn: str, code: str) -> list[Json]:
+        return [observation("o", code=code), patient(identifier=[{"system": "urn:mrn", "value": mrn}])]
+
+    async with open_site() as site:
+        assert await imported(site, tmp_path, export_of("42", "first")) == (0, 2, [])
+        assert (await imported(site, tmp_path, export_of("77", "second")))[:2] == (1, 0)
+        code, loaded, [problem] = await imported(site, tmp_path, export_of("42", "second")[:1])
+        assert (code, loaded, "add its source's Patient/1" in problem) == (1, 0, True)
+        assert await imported(site, tmp_path, export_of("42", "second")) == (0, 2, [])
+        (earlier := tmp_path / "earlier.ndjson").write_text("\n".join(map(json.dumps, export_of("42", "third"))))
+        assert (await imported(site, tmp_path, export_of("42", "fourth"), str(earlier)))[::2] == (0, [])
+
+
+async def test_a_link_to_an_id_that_a_named_source_has_too_needs_its_source(tmp_path: Path) -> None:
+    async with open_site() as site:
+        await site.put(patient("oid.1"))
+        for lines in ([patient()], [observation("a")]):
+            assert await imported(site, tmp_path, lines) == (0, 1, [])
+        await imported(site, tmp_path, [patient(gender="male")], "--source", "south")
+        without_id = {name: each for name, each in observation("b").items() if name != "id"}
+        created = transaction({"resource": without_id, "request": {"method": "POST", "url": "Observation"}})
+        for line in (observation("b"), without_id, created):
+            code, loaded, [problem] = await imported(site, tmp_path, [line])
+            assert (code, loaded, "--local-ids" in problem) == (1, 0, True)
+        for lines, *options in (
+            ([observation("a", status="amended")],),
+            ([observation("b")], "--source", "south"),
+            ([observation("c")], "--local-ids"),
+            ([observation("d"), patient()],),
+        ):
+            assert (await imported(site, tmp_path, lines, *options))[::2] == (0, [])

@@ -126,7 +126,11 @@ async def test_large_files_are_tagged_and_any_number_of_them_lets_a_small_one_pa
         for got in hook.got:
             tags = [each["code"] for each in got.event["meta"].get("tag", ())]
             assert (tags, check(got.event)) == ([] if "data" in got.event else ["SUBSETTED"], [])
-        assert "not retried" in (await with_status(site, "error"))["error"]
+        assert "further large files" in (await with_status(site, "error"))["error"]
+        accepted: set[str] = set()
+        hook.answers = lambda got: accepted.add(got.event["id"]) or TAKEN
+        await with_status(site, "active")
+        assert accepted == {f"scan-{number}" for number in range(4)}
 
 
 @pytest.mark.parametrize("status", [429, 503, 403])
