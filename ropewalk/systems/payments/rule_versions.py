@@ -168,3 +168,6 @@ ACH_FILES_ARE_SCREENED: Final = 13
 
 REPEATS_SHARE_A_REFERENCE: Final = 14
 """From this version, an ACH batch is no repeat if each of its entries has another reference, such as an invoice."""
+
+CARDS_MAY_NAME_THEIR_ACCOUNT: Final = 14
+"""From this version, the issuer declines a card request that names another account than the card's."""

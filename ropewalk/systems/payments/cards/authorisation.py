@@ -22,6 +22,7 @@ from ropewalk.systems.payments.cards.commands import Answer, Authorise
 from ropewalk.systems.payments.cards.duplicates import Sent, sent_all
 from ropewalk.systems.payments.cards.holds import link_increments
 from ropewalk.systems.payments.cards.merchants import merchant_rows
+from ropewalk.systems.payments.cards.named_accounts import names_other_account
 from ropewalk.systems.payments.cards.postings import Code, Entry, Made, Named, Purpose, transfer_id
 from ropewalk.systems.payments.cards.reasons import Reason
 from ropewalk.systems.payments.cards.state import Card, Programme, State
@@ -68,6 +69,7 @@ class Case(NamedTuple):
     card: Card | None
     account: int | None
     sent: Sent | None = None
+    names_other_account: bool = False
 
     @property
     def key(self) -> int | None:
@@ -106,7 +108,8 @@ def case_of(state: State, command: Authorise, *, time_ns: int) -> Case:
     card = state.cards.get(command.token)
     account = None if card is None else postings.deposit(card.account)
     name = postings.named(command.origin, time_ns=time_ns)
-    return Case(command, name, state.programme_of(command.masked, command.token), card, account)
+    programme = state.programme_of(command.masked, command.token)
+    return Case(command, name, programme, card, account, None, names_other_account(state, command))
 
 
 def authorise_all(state: State, cases: Sequence[Case], *, time_ns: int) -> list[Answer]:
@@ -221,7 +224,7 @@ def _means(state: State, accounts: Mapping[int, int], *, time_ns: int) -> Means:
 
 def _ruling(case: Case, means: Means, *, time_ns: int) -> Ruling:
     """Approve or decline a new card authorisation."""
-    command, name, programme, card, account, _ = case
+    command, name, programme, card, account, _, _ = case
     key = case.key
     if name is None or key is None or not name.is_current:
         return Ruling(Answer(Reason.TIME_FAR_OFF))
@@ -271,6 +274,8 @@ def _objection_to_card(case: Case, means: Means, *, time_ns: int) -> Reason | No
     command, card = case.command, case.card
     if card is None or case.account is None:
         return Reason.UNKNOWN_CARD
+    if case.names_other_account:
+        return Reason.OTHER_ACCOUNT
     reason = _objection_to_state(card, case.account, means, expires=command.expires)
     if reason is None and command.account_kind and means.rules >= CARD_TERMS_ARE_HONOURED:
         reason = _BY_KINDS.get((command.account_kind, means.kinds[case.account]))

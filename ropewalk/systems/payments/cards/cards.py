@@ -50,7 +50,11 @@ from ropewalk.systems.payments.cards.stand_in import Forward
 from ropewalk.systems.payments.cards.state import Card, Programme, State
 from ropewalk.systems.payments.ledger.ledger import Ledger
 from ropewalk.systems.payments.parts import Outgoing, Part
-from ropewalk.systems.payments.rule_versions import BINS_MAY_BE_LONG, CARD_TERMS_ARE_HONOURED
+from ropewalk.systems.payments.rule_versions import (
+    BINS_MAY_BE_LONG,
+    CARD_TERMS_ARE_HONOURED,
+    CARDS_MAY_NAME_THEIR_ACCOUNT,
+)
 
 
 class Cards(Part):
@@ -152,6 +156,8 @@ class Cards(Part):
             if isinstance(movement, card_commands.Authorise):
                 movement = replace(movement, account_kind=UNSET)
             command = replace(command, movement=movement)
+        if self.state.rules < CARDS_MAY_NAME_THEIR_ACCOUNT and isinstance(command.movement, card_commands.Payment):
+            command = replace(command, movement=replace(command.movement, account=UNSET))
         answer, forward = self.state.stand_ins.decide(command, rules=self.state.rules, time_ns=time_ns)
         self._tell(forward)
         return answer

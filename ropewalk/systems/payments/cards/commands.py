@@ -101,7 +101,13 @@ class Billed(Command, frozen=True, kw_only=True):
     stated_minor: Amount | msgspec.UnsetType = msgspec.UNSET
 
 
-class Payment(Billed, frozen=True):
+class ForAccount(Billed, frozen=True, kw_only=True):
+    """A message that may name the card's `account`, as a request does in field 102."""
+
+    account: str | msgspec.UnsetType = msgspec.UNSET
+
+
+class Payment(ForAccount, frozen=True):
     """The fields shared by authorisations, completions and refunds."""
 
     origin: Origin

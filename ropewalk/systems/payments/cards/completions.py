@@ -23,6 +23,7 @@ from ropewalk.systems.payments.cards.duplicates import answer_to_refused, first_
 from ropewalk.systems.payments.cards.holds import Hold, holds_of, reduce_hold
 from ropewalk.systems.payments.cards.limits import ABOVE_HOLD_PERCENT_MAX
 from ropewalk.systems.payments.cards.merchants import merchant_rows, merchants_of
+from ropewalk.systems.payments.cards.named_accounts import names_other_account
 from ropewalk.systems.payments.cards.postings import Code, Entry, Made, Purpose, transfer_id
 from ropewalk.systems.payments.cards.reasons import Reason
 from ropewalk.systems.payments.cards.state import Card, Programme, State
@@ -108,6 +109,8 @@ def _hold(state: State, command: Complete, *, time_ns: int) -> Made | Reason:
     """Return the authorisation hold that a completion refers to, or the reason to decline."""
     if command.currency != CURRENCY:
         return Reason.OTHER_CURRENCY
+    if not command.is_decided and names_other_account(state, command):
+        return Reason.OTHER_ACCOUNT
     if command.amount_minor == 0:
         return Reason.NO_AMOUNT
     key = _key_of_hold(state, command, time_ns=time_ns)

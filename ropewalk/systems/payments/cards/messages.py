@@ -39,6 +39,7 @@ from ropewalk.systems.payments.cards.commands import (
 )
 from ropewalk.systems.payments.cards.limits import MERCHANT_BYTES
 from ropewalk.systems.payments.cards.masking import masked
+from ropewalk.systems.payments.cards.named_accounts import unpadded
 from ropewalk.systems.payments.cards.reasons import Reason
 from ropewalk.systems.payments.cards.specification import Flag
 from ropewalk.systems.payments.cards.tokens import CardKey
@@ -156,15 +157,17 @@ def movement_of(
         return Reason.APPROVED
     posts, stamp = message_type in FINANCIALS, _stamp(fields)
     merchant = _merchant(fields) or msgspec.UNSET
+    account = msgspec.UNSET if is_advice else unpadded(fields.get("102", "")) or msgspec.UNSET
     if kind == _REFUNDS:
         return Refund(
-            origin, token, shown, amount, currency, reference, posts, is_advice, stamp, merchant, stated_minor=stated
-        )
+            origin, token, shown, amount, currency, reference, posts, is_advice, stamp, merchant,
+            stated_minor=stated, account=account,
+        )  # fmt: skip
     if is_completion(fields):
         original = _original(fields) if "90" in fields else None
         return Complete(
             origin, token, shown, amount, currency, reference, original, is_advice, stamp, may_exceed=True,
-            merchant=merchant, stated_minor=stated,
+            merchant=merchant, stated_minor=stated, account=account,
         )  # fmt: skip
     return Authorise(
         origin, token, shown, amount, currency, reference, expires,
@@ -177,6 +180,7 @@ def movement_of(
         merchant=merchant,
         account_kind=_ACCOUNT_KINDS.get(processing_code[2:4], msgspec.UNSET),
         stated_minor=stated,
+        account=account,
     )  # fmt: skip
 
 
@@ -188,6 +192,12 @@ def is_completion(fields: Mapping[str, str]) -> bool:
 def card_number_of(fields: Mapping[str, str]) -> str:
     """Return the card number of a message that `movement_of` has accepted."""
     return fields.get("2") or _card(fields)[0]
+
+
+def track_2_of(fields: Mapping[str, str]) -> tuple[str, str]:
+    """Return the card number in field 35, and what follows it. Some terminals send the sentinels ; and ? too."""
+    number, _, rest = fields["35"].removeprefix(";").partition("?")[0].replace("D", "=").partition("=")
+    return number, rest
 
 
 def _stamp(fields: Mapping[str, str]) -> str:
@@ -211,7 +221,7 @@ def _card(fields: Mapping[str, str]) -> tuple[str, str]:
     """Return the card's number and expiry, from their own fields or else from track 2. No error shows them."""
     number, expires = fields.get("2", ""), fields.get("14", "")
     if not number and "35" in fields:
-        number, _, rest = fields["35"].replace("D", "=").partition("=")
+        number, rest = track_2_of(fields)
         expires = expires or rest[:4]
     if not (number.isascii() and number.isdigit() and len(number) <= 19):
         raise Malformed("a card number of digits is missing", field="2", read=fields)

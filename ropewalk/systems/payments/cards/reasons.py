@@ -43,6 +43,7 @@ class Reason(IntEnum):
     ACCOUNT_OVER_COUNT = 21, "65", "too many of account"
     NO_CHECKING_ACCOUNT = 22, "52", "no checking account"
     NO_SAVINGS_ACCOUNT = 23, "53", "no savings account"
+    OTHER_ACCOUNT = 24, "40", "field 102: other account"
 
     NO_AMOUNT = 30, "13", "no amount"
     OTHER_CURRENCY = 31, "12", "other currency"

@@ -18,6 +18,7 @@ from ropewalk.systems.payments.cards.authorisation import CURRENCY
 from ropewalk.systems.payments.cards.commands import Answer, Refund
 from ropewalk.systems.payments.cards.duplicates import answer_to_refused, refused, sent
 from ropewalk.systems.payments.cards.merchants import merchant_rows
+from ropewalk.systems.payments.cards.named_accounts import names_other_account
 from ropewalk.systems.payments.cards.postings import Code, Entry, Made, Purpose, transfer_id
 from ropewalk.systems.payments.cards.reasons import Reason
 from ropewalk.systems.payments.cards.state import Programme, State
@@ -82,6 +83,8 @@ def _payee(state: State, command: Refund, programme: Programme) -> int | Reason:
     card = state.cards.get(command.token)
     if card is None:
         return postings.suspense(programme.institution) if command.is_decided else Reason.UNKNOWN_CARD
+    if not command.is_decided and names_other_account(state, command):
+        return Reason.OTHER_ACCOUNT
     account = postings.deposit(card.account)
     is_closed = state.directory.accounts["restriction"][card.account] in _TAKE_NO_REFUNDS
     if not is_closed and not postings.takes_nothing(state.ledger, account):

@@ -17,7 +17,7 @@ Checked by: tests/systems/payments/cards/test_server.py, test_secrets.py, test_a
 import asyncio
 import logging
 import ssl
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager
 from functools import cache, partial
 from typing import Final, NamedTuple
@@ -26,6 +26,7 @@ from opentelemetry.trace import INVALID_SPAN, Span, SpanKind
 from prometheus_client import Counter, Gauge
 
 from ropewalk.access import Guard, check_permission
+from ropewalk.core import Finding
 from ropewalk.errors import Rejected
 from ropewalk.host import open_tasks
 from ropewalk.net import (
@@ -49,7 +50,7 @@ from ropewalk.systems.payments.cards.masking import shown
 from ropewalk.systems.payments.cards.reasons import Reason
 from ropewalk.systems.payments.cards.specification import SECURITY_FIELDS, SignOn, Specification
 from ropewalk.systems.payments.cards.tokens import CardKey
-from ropewalk.systems.payments.cards.unsupported import decline_words, unsupported_field
+from ropewalk.systems.payments.cards.unsupported import FEE_FIELD, decline_words, unsupported_field
 
 LOG: Final = logging.getLogger("ropewalk")
 HOST: Final = "127.0.0.1"
@@ -59,6 +60,11 @@ USUAL_BOUNDS: Final = TcpLimits(
     limits.CONNECTIONS_MAX, limits.IN_FLIGHT_MAX, limits.UNREAD_BYTES_MAX,
     message_s=limits.FIRST_MESSAGE_S, idle_s=limits.IDLE_S, stop_s=2 * limits.ANSWER_S,
 )  # fmt: skip
+
+_FEE_ADVICE: Final = (
+    "Set `amount_includes_fee` in the file of --cards-specification: true if the network includes the fee of field "
+    "28 in field 4, else false."
+)
 
 _answered = Counter("ropewalk_card_messages_answered", "Card messages answered.", ("type", "code"), registry=REGISTRY)
 _connections = Gauge("ropewalk_card_connections", "Open connections for card messages.", registry=REGISTRY)
@@ -75,6 +81,19 @@ class Terms(NamedTuple):
     message_s: float = limits.FIRST_MESSAGE_S
 
 
+class DeclinedFees:
+    """The requests that a port has declined, because its specification doesn't say how a fee is billed."""
+
+    def __init__(self) -> None:
+        self.count = 0
+
+    def findings(self) -> Iterator[Finding]:
+        """Yield what the operator must do, once there is such a request."""
+        if self.count:
+            problem = f"Card requests that were declined for their fee: {self.count:,}."
+            yield Finding("card_fees", "cards", problem, "The fee could be billed twice.", _FEE_ADVICE)
+
+
 class Host(NamedTuple):
     """State shared by all connections of a port."""
 
@@ -82,6 +101,7 @@ class Host(NamedTuple):
     key: CardKey
     issuers: Issuers
     is_tracing: bool
+    declined_fees: DeclinedFees
 
 
 @asynccontextmanager
@@ -97,10 +117,11 @@ async def serving_cards(
     opened = TcpServer(bounds, _connections.set)
     async with watching_key(service, key), open_tasks() as tasks:
         gate = _gate_of(service, host, tasks)
-        shared = Host(Codec(specification), key, Issuers(service, tasks=tasks), traces_all())
+        shared = Host(Codec(specification), key, Issuers(service, tasks=tasks), traces_all(), DeclinedFees())
         connected = partial(Connection, shared, opened, bounds)
-        async with serving_tcp(opened, connected, host=host, port=port, gate=gate) as address:
-            yield address
+        with service.cluster.attention.watching(shared.declined_fees.findings):
+            async with serving_tcp(opened, connected, host=host, port=port, gate=gate) as address:
+                yield address
 
 
 def _gate_of(service: ServiceHandle, host: str, tasks: asyncio.TaskGroup) -> CertificateGate | None:
@@ -135,7 +156,7 @@ class Connection(TcpConnection):
     """An incoming connection to the card port."""
 
     def __init__(self, host: Host, owner: TcpConnectionOwner, bounds: TcpLimits = USUAL_BOUNDS) -> None:
-        self._codec, self._key, self._issuers, self._is_tracing = host
+        self._codec, self._key, self._issuers, self._is_tracing, self._declined_fees = host
         self._specification = self._codec.specification
         super().__init__(Frames(self._specification.framing), owner, bounds)
         self._is_signed_on = self._specification.sign_on is SignOn.OPTIONAL
@@ -162,7 +183,8 @@ class Connection(TcpConnection):
         if isinstance(asked, Reason):
             self._answer(read, span, Answer(asked))
             return
-        if number := unsupported_field(read.fields, verified=self._specification.verified_fields):
+        verified, includes_fee = self._specification.verified_fields, self._specification.amount_includes_fee
+        if number := unsupported_field(read.fields, verified=verified, knows_fee_rule=includes_fee is not None):
             self._decline(read, span, number)
             return
         self.begin()
@@ -171,7 +193,9 @@ class Connection(TcpConnection):
     def _asked(self, fields: Fields) -> Movement | Reason:
         """Convert a card message to a command for its issuer, or to a `Reason` to respond with. Raises Malformed."""
         if fields["t"] not in messages.NETWORK:
-            flag, includes_fee = self._specification.partial_approval, self._specification.amount_includes_fee
+            flag = self._specification.partial_approval
+            # An advice can't be declined, so without a rule it is billed for field 4 alone.
+            includes_fee = self._specification.amount_includes_fee is not False
             asked = messages.movement_of(fields, self._key, partial=flag, includes_fee=includes_fee)
             return asked if self._is_signed_on else Reason.NOT_SIGNED_ON
         code = fields.get("70")
@@ -186,6 +210,9 @@ class Connection(TcpConnection):
                 "first, add it to `verified_fields` in the file of --cards-specification",
                 number,
             )
+        elif number == FEE_FIELD:
+            self._declined_fees.count += 1
+            self._complain("Declined a card request with a fee. %s", _FEE_ADVICE)
         self._answer(read, span, Answer(Reason.UNSUPPORTED), words=decline_words(number))
 
     def _heard(self, read: Read, span: Span, answer: Answer | None) -> None:

@@ -102,8 +102,8 @@ class Specification(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A card message format, and the conventions of its network.
 
     `partial_approval` is the flag by which a request accepts partial approval. `verified_fields` are the
-    `SECURITY_FIELDS` that a security module checks before a message arrives. With `amount_includes_fee`, field 4
-    includes the fee of field 28.
+    `SECURITY_FIELDS` that a security module checks before a message arrives. `amount_includes_fee` says whether
+    field 4 includes the fee of field 28. Networks differ, so without it a request with a fee is declined.
     """
 
     name: str
@@ -116,7 +116,7 @@ class Specification(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     partial_approval: Flag | None = None
     sign_on: SignOn = SignOn.OPTIONAL
     verified_fields: tuple[str, ...] = ()
-    amount_includes_fee: bool = False
+    amount_includes_fee: bool | None = None
 
 
 Layout = dict[str, dict[str, str | int]]

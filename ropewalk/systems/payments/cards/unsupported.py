@@ -10,23 +10,30 @@ from collections.abc import Collection, Mapping
 from typing import Final
 
 from ropewalk.systems.payments.banks.accounts import USD
-from ropewalk.systems.payments.cards.messages import FINANCIALS, is_completion
+from ropewalk.systems.payments.cards.messages import FINANCIALS, is_completion, track_2_of
 from ropewalk.systems.payments.cards.specification import SECURITY_FIELDS
 
+FEE_FIELD: Final = "28"
+
 _REQUESTS: Final = frozenset({"0100", "0101", "0200", "0201"})
-_CANDIDATES: Final = frozenset({*SECURITY_FIELDS, "25", "35", "51", "67", "73", "95", "98", "102", "103"})
+_CANDIDATES: Final = frozenset({*SECURITY_FIELDS, "25", FEE_FIELD, "35", "51", "67", "73", "95", "98", "103"})
 _PREAUTHORISATION: Final = "06"
 _VERIFICATION: Final = "51"
 
 
-def unsupported_field(fields: Mapping[str, str], *, verified: Collection[str]) -> str | None:
+def unsupported_field(
+    fields: Mapping[str, str], *, verified: Collection[str], knows_fee_rule: bool = True
+) -> str | None:
     """Return the number of the first field for which a message is declined, or None.
 
-    `verified` are the security fields that a security module has checked already.
+    `verified` are the security fields that a security module has checked already. `knows_fee_rule` means that the
+    specification says whether field 4 includes the fee.
     """
     if fields["t"] not in _REQUESTS:
         return None
     present = _CANDIDATES.intersection(fields)
+    if knows_fee_rule:
+        present -= {FEE_FIELD}
     numbers = [each for each in present if each not in verified and _is_unsupported(each, fields)]
     return min(numbers, key=int, default=None)
 
@@ -48,7 +55,7 @@ def _is_unsupported(number: str, fields: Mapping[str, str]) -> bool:
         case "25":
             return value == _PREAUTHORISATION and fields["t"] in FINANCIALS and not is_completion(fields)
         case "35":
-            return "2" in fields and value.replace("D", "=").partition("=")[0] != fields["2"]
+            return "2" in fields and track_2_of(fields)[0] != fields["2"]
         case "51":
             return value != str(USD)
         case "67":

@@ -56,7 +56,7 @@ def _account(path: str, field: str) -> Layout:
     )
 
 
-def _original(path: str, *, needs_uetr: bool = False) -> Layout:
+def _original(path: str) -> Layout:
     group = f"{path}/OrgnlGrpInf"
     return (
         Text(f"{group}/OrgnlMsgId", "original.message_id", fields.TEXT_35),
@@ -65,7 +65,7 @@ def _original(path: str, *, needs_uetr: bool = False) -> Layout:
         Text(f"{path}/OrgnlInstrId", "original.instruction_id", fields.TEXT_35),
         Text(f"{path}/OrgnlEndToEndId", "original.end_to_end_id", fields.TEXT_35),
         Text(f"{path}/OrgnlTxId", "original.transaction_id", fields.TEXT_35),
-        Text(f"{path}/OrgnlUETR", "original.uetr", fields.UETR, is_needed=needs_uetr),
+        Text(f"{path}/OrgnlUETR", "original.uetr", fields.UETR),
     )
 
 
@@ -142,11 +142,12 @@ _STATUS: Final = "TxInfAndSts"
 
 _STATUS_REPORT: Final[Layout] = (
     *_group(method=False),
-    *_original(_STATUS, needs_uetr=True),
+    *_original(_STATUS),
     Text(f"{_STATUS}/TxSts", "status", fields.CODE, is_needed=True),
     *_reasons(f"{_STATUS}/StsRsnInf"),
     Text(f"{_STATUS}/AccptncDtTm", "accepted", fields.DATE_TIME),
     *_between(_STATUS),
+    DefaultUetr(f"{_STATUS}/OrgnlUETR", "instructed", of="original"),
 )
 
 _PAYMENT_RETURN: Final[Layout] = (
@@ -200,7 +201,7 @@ _RESOLUTION: Final[Layout] = (
     *_case("RslvdCase"),
     Text("Sts/Conf", "confirmation", fields.CODE, is_needed=True),
     Text(f"{_DETAILS}/CxlStsId", "cancellation_id", fields.TEXT_35),
-    *_original(_DETAILS, needs_uetr=True),
+    *_original(_DETAILS),
     Text(f"{_DETAILS}/TxCxlSts", "status", fields.CODE),
     *_reasons(f"{_DETAILS}/CxlStsRsnInf"),
     Text(
@@ -214,6 +215,7 @@ _RESOLUTION: Final[Layout] = (
         "amount",
         other_paths=("CrrctnTx/IntrBk/IntrBkSttlmAmt", "RsltnRltdInf/IntrBkSttlmAmt"),
     ),
+    DefaultUetr(f"{_DETAILS}/OrgnlUETR", "assignee", of="original"),
 )
 
 HEADER: Final[Layout] = (

@@ -28,6 +28,7 @@ from ropewalk.systems.payments.instant.messages import (
 from ropewalk.systems.payments.instant.posting_statuses import POSTING_STATUSES
 from ropewalk.systems.payments.instant.record import BLOCKED, CURRENCY, Status
 from ropewalk.systems.payments.instant.responses import PARTLY_ACCEPTED
+from ropewalk.systems.payments.iso20022.assigned_uetrs import is_assigned
 from ropewalk.systems.payments.iso20022.faults import Fault
 from ropewalk.systems.payments.iso20022.layouts import BY_VIEW
 from ropewalk.systems.payments.iso20022.model import NO_AGENT, Header, Resolution, StatusReport
@@ -36,13 +37,14 @@ from ropewalk.systems.payments.routes.older_leaders import advising_upgrade
 
 _Answer = StatusReport | Resolution
 
-_POSTED: Final = (Status.ACCEPTED, Status.SETTLED)
-"""Statuses that report a posting. They are answers only while the payment waits."""
-
-_ACCEPTS_PAYMENT: Final = ("ACTC", "ACWP", "ACCP", "ACSP", *_POSTED)
+_ACCEPTS_PAYMENT: Final = ("ACTC", "ACWP", "ACCP", "ACSP", Status.ACCEPTED, Status.SETTLED)
 _ACCEPTS_RECALL: Final = ("IPAY", "CNCL", PARTLY_ACCEPTED)
 _UNDECIDED: Final = ("PDNG", "PDCR")
 _AMOUNT: Final = "RsltnRltdInf/IntrBkSttlmAmt"
+_NO_UETR: Final = (
+    "No payment without a UETR is known by this OrgnlMsgId and debtor's bank. If the payment had a UETR, add "
+    "OrgnlUETR."
+)
 
 
 async def take_answer(
@@ -59,15 +61,11 @@ async def take_answer(
             raise _invalid("TxInfAndSts/TxSts", f"it is {code!r}", "accept the payment with ACWP first")
         if code in _UNDECIDED:
             return await _present_status(service, http, answer)
-        if code in _POSTED:
-            report, _ = await _present_status(service, http, answer)
-            if report.status != Status.PENDING:
-                raise _nothing_asked(answer, f"The payment is {report.status}.")
         return await _submit(service, http, answer, header, is_follow_up=False)
     except Problem as problem:
         if problem.status is not HTTPStatus.NOT_FOUND:
             raise
-        raise _nothing_asked(answer, str(problem)) from None
+        raise _nothing_asked(answer, _NO_UETR if is_assigned(answer.original.uetr) else str(problem)) from None
 
 
 async def _follows_acwp(service: ServiceHandle, http: HttpRequest, answer: _Answer, header: Header | None) -> bool:

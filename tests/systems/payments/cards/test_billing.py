@@ -99,6 +99,31 @@ def test_a_request_for_a_savings_account_does_not_debit_a_checking_account() -> 
     assert (codes, issuer.spent) == (["53", "00", "00"], 20_00)
 
 
+@pytest.mark.parametrize(("account", "code"), [("1", "00"), ("0001  ", "00"), ("000", "00"), ("10", "40")])
+def test_a_request_may_name_only_its_card_s_account(account: str, code: str) -> None:
+    issuer, hold = Issuer(), message("0100")
+    issuer.send(hold)
+    requests = {}, {"f90": naming(hold)}, {"f3": "200000"}
+    assert [issuer.send(message("0200", f102=account, **each)) for each in requests] == [code] * 3
+    assert (issuer.send(message("0220", f102=account)), issuer.spent) == ("00", 20_00)
+
+
+def test_under_rules_13_a_named_account_changes_no_state() -> None:
+    new, results = movement_of(message("0200", f102="2"), KEY), []
+    for movement in new, msgspec.structs.replace(new, account=msgspec.UNSET):
+        issuer = Issuer(13)
+        replies = [issuer.do(movement), issuer.do(StandIn(0, movement, 99_00, 99_00))]
+        results.append((replies, issuer.town.machine.digest()))
+    assert results[0] == results[1]
+
+
+def test_stored_requests_of_rules_14_name_their_accounts() -> None:
+    issuer = Issuer(14)
+    stored = map(bytes.fromhex, STORED.with_name("rules-14.txt").read_text().split())
+    reasons = [commands.decode_reply(issuer.town.batch([each])[0]).reason for each in stored]
+    assert (reasons, issuer.spent) == ([Reason.APPROVED, Reason.OTHER_ACCOUNT], 10_00)
+
+
 def test_under_rules_12_the_fields_that_its_leader_has_ignored_change_no_state() -> None:
     new = movement_of(message("0200", f3="011000", **FEE), KEY)
     old = msgspec.structs.replace(new, stated_minor=msgspec.UNSET, account_kind=msgspec.UNSET)

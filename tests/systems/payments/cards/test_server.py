@@ -21,7 +21,7 @@ from ropewalk.systems.payments.cards.framing import Frames, framed
 from ropewalk.systems.payments.cards.issuers import Desk, Issuers
 from ropewalk.systems.payments.cards.limits import IN_FLIGHT_MAX, UNREAD_BYTES_MAX
 from ropewalk.systems.payments.cards.reasons import Reason
-from ropewalk.systems.payments.cards.server import Connection, Host, Terms, serving_cards
+from ropewalk.systems.payments.cards.server import Connection, DeclinedFees, Host, Terms, serving_cards
 from ropewalk.systems.payments.cards.specification import Encoding, Framing, load_specification
 from tests.systems.payments.cards.bank import KEY
 from tests.systems.payments.cards.served import card_port, management, message, naming, service
@@ -378,7 +378,7 @@ class Written(asyncio.Transport):
 async def connection() -> AsyncIterator[Counted]:
     """A connection without a socket, on which nothing is asked that an issuer answers."""
     async with card_port() as (node, _), open_tasks() as tasks:
-        one = Counted(Host(CODEC, KEY, Issuers(node, tasks=tasks), is_tracing=False), Owner())
+        one = Counted(Host(CODEC, KEY, Issuers(node, tasks=tasks), False, DeclinedFees()), Owner())
         one.connection_made(Written())
         yield one
 

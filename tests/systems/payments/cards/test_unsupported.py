@@ -8,6 +8,7 @@ from ropewalk.systems.payments.cards.client import connected_cards
 from ropewalk.systems.payments.cards.server import Terms, serving_cards
 from ropewalk.systems.payments.cards.specification import SPECIFICATIONS, load_specification, read_specification
 from ropewalk.systems.payments.cards.unsupported import unsupported_field
+from tests.attention import findings
 from tests.systems.payments.cards.bank import KEY
 from tests.systems.payments.cards.served import card_port, message, naming
 
@@ -25,12 +26,13 @@ PIN = "1A2B3C4D5E6F7081"
         ("0400", {"f55": "9F26"}, None),
         ("0100", {"f5": "000000000900", "f50": "978", "f51": "840", "f28": "D00000250", "f25": "06"}, None),
         ("0100", {"f6": "000000000900", "f51": "978"}, "51"),
-        ("0200", {"f67": "01", "f102": "000"}, None),
-        ("0200", {"f102": "77"}, "102"),
+        ("0200", {"f67": "01", "f103": "000"}, None),
+        ("0200", {"f103": "77"}, "103"),
         ("0200", {"f25": "06"}, "25"),
         ("0200", {"f25": "06", "f38": "123456"}, None),
         ("0100", {"f25": "51"}, "25"),
         ("0100", {"f2": "4000", "f35": "4000=2912"}, None),
+        ("0100", {"f2": "4000", "f35": ";4000=2912?"}, None),
         ("0100", {"f2": "4000", "f35": "4001=2912"}, "35"),
         ("0200", {"f73": "261125"}, None),
         ("0200", {"f73": "261225"}, "73"),
@@ -61,3 +63,21 @@ def test_only_security_fields_can_be_declared_verified() -> None:
     content = (SPECIFICATIONS / "1987-ascii.json").read_bytes().replace(b"{", b'{"verified_fields": ["67"],', 1)
     with pytest.raises(Rejected, match="verified_fields"):
         read_specification(content, path="mine.json")
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize(("rule", "codes"), [(True, "00 00 00"), (False, "00 51 00"), (None, "00 40 00")])
+async def test_a_fee_is_billed_only_by_a_stated_rule(rule: bool | None, codes: str) -> None:
+    specification, fee = replace(load_specification(), amount_includes_fee=rule), {"f28": "D99999999"}
+    requests = message("0200", f28="C00000000"), message("0200", **fee), message("0220", **fee)
+    async with (
+        card_port() as (node, _),
+        serving_cards(node, Terms(KEY, specification), port=0) as address,
+        connected_cards(*address, specification) as client,
+    ):
+        assert [(await client.ask(each))["39"] for each in requests] == codes.split()
+        assert ["amount_includes_fee" in each for each in findings(node, "card_fees")] == [True] * (rule is None)
+
+
+def test_the_bundled_specifications_include_the_fee() -> None:
+    assert {load_specification(each.stem).amount_includes_fee for each in SPECIFICATIONS.glob("*.json")} == {True}

@@ -170,11 +170,12 @@ def test_a_message_with_faults_is_refused_with_each_of_them_and_nothing_happens(
     ask(story)
 
 
-def test_an_answer_that_nobody_waits_for_is_refused() -> None:
+def test_an_answer_gets_its_payment_s_status_and_is_refused_without_one() -> None:
     async def story(client: httpx.AsyncClient) -> None:
-        answer = write(await sent(client, samples.credit_transfer()))
-        told = problem(await client.post("/instant/messages", content=answer))
+        told = problem(await client.post("/instant/messages", content=samples.acceptance()))
         assert told["detail"].startswith("pacs.002.001.10 is an answer, but no message waits for one.")
+        confirmation = write(await sent(client, samples.credit_transfer()))
+        assert status(await sent(client, confirmation)) == ("ACCC", [])
 
     ask(story)
 

@@ -86,3 +86,16 @@ async def test_the_bank_that_must_decide_gets_the_uetr_in_an_event(shards):
         events = (await client.get(f"/events/{node.partition_of(MEADOW)}")).json()["events"]
         [event] = [each for each in events if each["kind"] == "instant.pending"]
         assert (event["subject"], event["data"]["original"]["uetr"]) == (MEADOW, ASSIGNED)
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("shards", [1, 2])
+async def test_its_answers_need_no_uetr_either(shards):
+    async with two_banks(shards) as (client, _):
+        await policy(client, arrivals="ask")
+        answer = bare(samples.acceptance())
+        early = await client.post("/instant/messages", content=answer)
+        assert (early.status_code, "add OrgnlUETR" in early.json()["detail"]) == (422, True)
+        messages = PAYMENT, answer, answer.replace(b"ACTC", b"ACCC"), samples.recall(), samples.recall_acceptance()
+        codes = [status(await sent(client, bare(each)))[0] for each in messages]
+        assert codes == ["PDNG", "ACCC", "ACCC", "PDCR", "ACCR"]
