@@ -309,7 +309,8 @@ def test_new_code_must_still_explain_what_it_lacks():
         for code in new, old:
             test.restart(code.app)
             problems = " ".join(verdict(test, fixed).problems)
-            assert all(each in problems for each in ("`note` of Order is gone", "Coupon has rows", "remind wait"))
+            assert all(each in problems for each in ("Coupon has rows", "remind wait"))
+            assert ("`note` of Order is gone" in problems) == (code is new)
         with pytest.raises(Rejected, match="Runs of the job mail wait"):
             test.restart(shop(NOTE, options={"dropped": ["Coupon", "remind"]}).app)
         test.advance(hours=1)

@@ -5,13 +5,20 @@ Checked by: tests/app/test_rollbacks.py
 
 import json
 from collections.abc import Iterator
-from typing import Any
+from itertools import product
+from typing import Any, Final
+
+from msgspec.structs import replace
 
 from ropewalk.app.database.rows.codec import RowCodec
 from ropewalk.app.database.rows.fingerprints import field_order
 from ropewalk.app.database.rows.forms import Form, OptionalForm
 from ropewalk.app.database.rows.records import RecordForm
 from ropewalk.app.database.store.schema import Additions, TableSchema
+
+_LOWER_BOUNDS: Final = ("minimum", "exclusiveMinimum", "minLength", "minItems", "minProperties")
+_UPPER_BOUNDS: Final = ("maximum", "exclusiveMaximum", "maxLength", "maxItems", "maxProperties")
+_BOUNDS: Final = frozenset((*_LOWER_BOUNDS, *_UPPER_BOUNDS, "pattern", "multipleOf"))
 
 
 def additions(earlier: TableSchema, later: TableSchema) -> Additions:
@@ -51,6 +58,46 @@ def other_changes(earlier: TableSchema, later: TableSchema, codec: RowCodec) -> 
         yield "the key has other fields"
 
 
+def with_bounds_of(earlier: TableSchema, later: TableSchema) -> TableSchema:
+    """Return the later table with the earlier one's bounds."""
+    return replace(later, fields=later.fields | {path: earlier.fields[path] for path in _rebounded(earlier, later)})
+
+
+def loosened_fields(earlier: TableSchema, later: TableSchema) -> Iterator[str]:
+    """Yield the fields in which the later table's bounds admit values that the earlier one's may refuse."""
+    for path in _rebounded(earlier, later):
+        # A container shares its path with its items, so several schemas may be of one kind.
+        pairs = product(_schemas(earlier.fields[path]), _schemas(later.fields[path]))
+        if not all(
+            _is_implied(keyword, old[keyword], new.get(keyword))
+            for old, new in pairs
+            if _without_bounds(old) == _without_bounds(new)
+            for keyword in _BOUNDS & old.keys()
+        ):
+            yield path
+
+
+def _rebounded(earlier: TableSchema, later: TableSchema) -> Iterator[str]:
+    """Yield the fields that differ in their bounds, and in nothing else."""
+    for path, text in earlier.fields.items():
+        if (other := later.fields.get(path, text)) != text:
+            old, new = (
+                ("required" in each.split(), {*map(_without_bounds, _schemas(each))}) for each in (text, other)
+            )
+            if old == new:
+                yield path
+
+
+def _without_bounds(schema: dict[str, Any]) -> str:
+    return json.dumps({name: each for name, each in schema.items() if name not in _BOUNDS})
+
+
+def _is_implied(keyword: str, bound: Any, tighter: Any) -> bool:
+    if not (isinstance(bound, int | float) and isinstance(tighter, int | float)) or keyword == "multipleOf":
+        return bool(bound == tighter)
+    return bound <= tighter if keyword in _LOWER_BOUNDS else bound >= tighter
+
+
 def _has_only_grown(earlier: TableSchema, later: TableSchema, path: str) -> bool:
     old_order, new_order = (sorted(each.positions.get(path, {}).values()) for each in (earlier, later))
     (old_choices, old_rules), (new_choices, new_rules) = (
@@ -67,14 +114,20 @@ def _has_only_grown(earlier: TableSchema, later: TableSchema, path: str) -> bool
 
 def _choices(text: str) -> tuple[set[str], set[str]]:
     """Split an entry of `TableSchema.fields` into the values that it lists, and its other keywords."""
-    choices, rules, text = set[str](), set[str](), text.strip().removeprefix("required")
-    while text := text.lstrip():
-        schema: dict[str, Any]
-        schema, end = json.JSONDecoder().raw_decode(text)
+    choices, rules = set[str](), set[str]()
+    for schema in _schemas(text):
         choices.update(map(json.dumps, [schema.pop("const")] if "const" in schema else schema.pop("enum", ())))
         rules.add(json.dumps(schema))
-        text = text[end:]
     return choices, rules
+
+
+def _schemas(text: str) -> Iterator[dict[str, Any]]:
+    """Yield the JSON Schemas in an entry of `TableSchema.fields`."""
+    text = text.strip().removeprefix("required")
+    while text := text.lstrip():
+        schema, end = json.JSONDecoder().raw_decode(text)
+        yield schema
+        text = text[end:]
 
 
 def _single_objects(form: Form, path: str) -> Iterator[str]:

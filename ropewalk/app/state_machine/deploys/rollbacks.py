@@ -5,13 +5,14 @@ A release that has led a partition before starts unchanged, if later ones have o
     they have added       the earlier release
     a field               hides it, and keeps it in each row that it writes: see `rows.unknown_fields`
     an enum member        fails to read the rows that have it
+    another bound         has its own again. If that is tighter, its start checks the rows
     an index              removes it, or maintains it if it is unique
     a table               leaves it alone. Its backfill and its expiry pause
     a function            leaves its work waiting: see `Parked`
 
 Going forward is an ordinary migration, which gives the new rows their defaults and builds the indexes again.
 
-Promise:    a rollback deletes no value, and breaks no constraint of the later release that it can't restore.
+Promise:    a rollback deletes no value, and admits no duplicate into a unique index of the later release.
 Checked by: tests/app/test_rollbacks.py, tests/deploys/
 """
 
@@ -21,7 +22,8 @@ from ropewalk.app.callables.registry import Registry
 from ropewalk.app.database.evolution.rows import subclass_additions
 from ropewalk.app.database.rows.codec import RowCodec
 from ropewalk.app.database.store.schema import Schema, TableSchema
-from ropewalk.app.state_machine.deploys.additions import additions, other_changes
+from ropewalk.app.state_machine.deploys.additions import additions, loosened_fields, other_changes
+from ropewalk.app.state_machine.deploys.hidden_fields import as_seen_by, hidden_paths
 from ropewalk.app.state_machine.deploys.migrations import reconciled
 from ropewalk.app.state_machine.deploys.schema_history import earlier_version, has_run, way_back
 from ropewalk.core.lsm.ordered_store import OrderedStore
@@ -86,10 +88,12 @@ def rollback_obstacles(stored: Schema, needed: Schema, code: Registry, *, partit
         elif partitions > 1 and after.is_replicated != before.is_replicated:
             change = f"changed `replicated` of {name}"
         else:
-            change = _field_change(name, before, after, code.tables[name].codec)
+            change = _field_change(name, before, after.newest, code.tables[name].codec)
             change = change or _constraint_change(name, before, after)
             if not change and (field := next(subclass_additions(before.stamp, after.stamp), "")):
                 change = f"added `{field}`, which the rows of {name} may come to hold in a subclass"
+            if not change and (field := next(loosened_fields(before, after), "")):
+                change = f"loosened a bound of `{field}`, which the rows of {name} may come to exceed"
         if change:
             yield f"The code has {change}."
 
@@ -101,17 +105,18 @@ def rollback_warnings(schema: Schema, log_name: str) -> Iterator[str]:
         if table.is_unknown:
             kept.append(f"the table {name}{', whose migration is paused' if table.backfill else ''}")
         elif table.unknown is not None:
-            kept += [f"the field `{path}` of {name}" for path in table.unknown.fields]
+            kept += [f"the field `{path}` of {name}" for path in hidden_paths(table) if path not in table.unused]
             kept += [f"new members in `{field}` of {name}" for field in table.unknown.members]
     if kept:
         yield (
-            f"{log_name} is rolled back, and keeps {'; '.join(kept)}. The next release must define them again, or "
+            f"{log_name} keeps {'; '.join(kept)}, which the running release lacks. Define them again, or "
             "delete them: a field with a Migration's `dropped=`, and a table with the App's."
         )
 
 
 def _field_change(name: str, earlier: TableSchema, later: TableSchema, codec: RowCodec) -> str:
     """Describe a change of a table's fields that the earlier release can't keep, if there is one."""
+    later = as_seen_by(earlier, later)
     if change := next(other_changes(earlier, later, codec), ""):
         return f"changed the fields of {name}: {change}"
     added = additions(earlier, later)

@@ -1,8 +1,8 @@
 """The order of an app's schemas, so that code which starts later doesn't count as newer.
 
 The schema lists the versions that have led the partition. `deploys.rollbacks` says when code of an earlier one may
-run. It undoes nothing. To go back for good, code must differ from what was recorded: by a `Migration`, or
-a higher `schema_version`.
+run. It undoes nothing. To go back for good, code must differ from what was recorded: by an edited function, a
+`Migration`, or a higher `schema_version`.
 
 Checked by: tests/app/test_deploys.py
 """
@@ -40,7 +40,12 @@ def earlier_version(stored: Schema, code: Registry) -> SchemaVersion | None:
             return replace(
                 own, upgrades={name: count for name, count in newest.upgrades.items() if name not in missed}
             )
-    return None if recorded is newest else recorded
+    if recorded is None or recorded is newest:
+        return None
+    # Such as a revert together with a fix. Its tables alone don't make it old, unless rows were upgraded since.
+    is_new = own.number == newest.number and own.rules[0] not in recorded.rules and not has_run(stored, code)
+    is_upgraded = any(recorded.upgrades.get(name) != newest.upgrades.get(name) for name in code.tables)
+    return None if is_new and not is_upgraded else recorded
 
 
 def _before_upgrade(stored: Schema, code: Registry) -> SchemaVersion | None:
