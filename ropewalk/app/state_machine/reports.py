@@ -15,8 +15,9 @@ Checked by: tests/app/reports/
 """
 
 from asyncio import CancelledError
+from collections import deque
 from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
@@ -29,7 +30,7 @@ import msgspec
 from ropewalk.app.callables.registry import Registry
 from ropewalk.app.database.limits import SQL_RESULT_BYTES_MAX, SQL_TIMEOUT_S
 from ropewalk.app.database.reports.client import LoopWaiting, OutdatedCopy, SqlProcess, Waiting
-from ropewalk.app.database.reports.messages import ClearPartition, CreateTable, Header
+from ropewalk.app.database.reports.messages import Chunk, ClearPartition, CreateTable, Header
 from ropewalk.app.database.reports.shapes import table_for
 from ropewalk.app.database.rows.codec import MARK
 from ropewalk.app.database.rows.definitions import StoredTable
@@ -42,7 +43,7 @@ from ropewalk.app.database.store.schema import GENERATION_BYTES, PREFIX_BYTES, T
 from ropewalk.app.database.transactions.deletions import may_hide
 from ropewalk.app.database.transactions.expired_rows import expired_keys
 from ropewalk.app.database.transactions.transaction import Transaction, current
-from ropewalk.app.errors import AppUsageError
+from ropewalk.app.errors import AppUsageError, Refuse
 from ropewalk.app.state_machine.query_pacing import LongQuery, Slicer
 from ropewalk.app.state_machine.spanning_commands.query_view import MissingPartitions, PartitionState, QueryView
 from ropewalk.errors import Damaged, NotAccepted
@@ -52,6 +53,9 @@ T = TypeVar("T")
 
 _KEYS_AT_ONCE: Final = 256
 """The changed rows that are read without a pause."""
+
+_CELL_BYTES: Final = 64
+"""The memory that a value or a row of a result takes in Python. The rows may take as much as the process for SQL."""
 
 _PARAMETER_CLASSES: Final = (type(None), bool, int, float, str, bytes, Decimal, date, datetime, time, timedelta, UUID)
 _MEMBERS: Final = msgspec.json.Decoder(list[dict[str, msgspec.Raw]])
@@ -117,24 +121,38 @@ def run_statement(
     One that `is_outside` has a process of its own, which never gets a private field.
     """
 
-    def attempt() -> tuple[Header, list[T]]:
+    def attempt() -> tuple[Header, deque[Chunk]]:
         for [name] in process.find_tables(statement, [(each,) for each in code.tables]):
             _update(process, transaction, transaction.table(code.tables[name]), is_outside=is_outside)
         left_s = time_left_s()
         timeout_s = SQL_TIMEOUT_S if left_s == inf else left_s
-        result = process.result(statement, parameters, timeout_s=timeout_s, bytes_max=bytes_max, has_clock=is_outside)
+        result = process.result(
+            statement, parameters, timeout_s=timeout_s, bytes_max=bytes_max, is_outside=is_outside
+        )
         with result as (header, chunks):
-            converted = []
+            # Rows take ten times the memory of their pickle, so a result that is too large is never decoded.
+            encoded, cells = deque[Chunk](), 0
             for chunk in chunks:
-                converted.append(convert(header, chunk))
+                encoded.append(chunk)
+                cells += chunk.count * (len(header.columns) + 1)
+                if cells > cells_max:
+                    detail = f"The result has over {cells_max:,} values, too many for the node's memory."
+                    raise Refuse("too_large", f"{detail} Add a LIMIT, or aggregate it.", 413)
                 transaction.checkpoint()
-        return header, converted
+        return header, encoded
 
     transaction = current("app.sql(…) is called")
     with _process_in_turn(code, transaction, is_outside=is_outside) as process:
-        with suppress(OutdatedCopy):
-            return attempt()
-        return attempt()
+        cells_max = inf if is_outside else process.memory_bytes // _CELL_BYTES
+        try:
+            header, encoded = attempt()
+        except OutdatedCopy:
+            header, encoded = attempt()
+        converted = []
+        while encoded:
+            converted.append(convert(header, encoded.popleft().rows()))
+            transaction.checkpoint()
+    return header, converted
 
 
 def description_of(table: StoredTable, schemas: Collection[TableSchema], *, is_outside: bool) -> CreateTable:

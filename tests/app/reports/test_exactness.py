@@ -5,6 +5,7 @@ from datetime import datetime
 from decimal import Decimal as D
 from enum import StrEnum
 
+import duckdb
 import pytest
 
 from ropewalk import Refuse
@@ -113,18 +114,20 @@ def test_a_result_is_exact_or_a_float(sql, statement, parameters, expected):
         ("product(amount) FROM $T", [], "cast its operand"),
         ("list_product([amount, rate]) FROM $T", [], "cast its operand"),
         ("median(amount) FROM $T", [], "quantile_disc"),
-        ("amount * amount * amount FROM $T", [], "Overflow"),
+        ("amount * amount * amount FROM $T", [], "too large for its type"),
         ("coalesce(lines->>'$[0].price', '0') > '50' FROM $T", [], r"lines\[1\].price"),
         ("value FROM $T, json_each(lines)", [], "unnest"),
         ("made > '2027-01-05T09:00:00+02:00' FROM $T", [], "TIMESTAMPTZ"),
         ('sum("amuont") FROM $T', [], "amuont.* not found"),
         ("1 FROM $T WHERE state = 'PAID'", [], "never 'PAID'. Its values are 'open', 'paid'"),
-        ("1 FROM (SELECT state AS s FROM $T) WHERE s NOT IN ('open', ?)", ["payed"], "never 'payed'"),
+        ("1 FROM (SELECT state AS s FROM $T) WHERE s NOT IN (?, 'payed')", ["open"], "never 'payed'"),
         ("1 FROM Orders", [], "no table orders. Use one of Order"),
         ("1 FROM Order", [], 'write "Order" in double quotes'),
         ("?, ?", [1], "got 1 parameters"),
         ("1 FROM $T WHERE made < now()", [], r"app.now\(\)"),
         ("current_date", [], r"app.now\(\)"),
+        ("current_timestamp", [], r"app.now\(\)"),
+        ("sum(made - made) FROM $T", [], r"sum\(epoch"),
     ],
 )
 def test_what_would_be_wrong_is_refused(sql, statement, parameters, remedy):
@@ -144,3 +147,34 @@ def test_a_choice_with_more_places_can_be_grouped_and_ordered_by(sql):
     choice = "CASE WHEN id = 1 THEN amount * id * rate ELSE amount * id END"
     statement = f'SELECT {choice} AS net, count(*) FROM "Order" GROUP BY net ORDER BY net'
     assert sql(statement) == [(D("0.13e-10"), 1), (2 * LARGE, 1)]
+
+
+def test_a_parameter_that_is_no_value_of_an_enum_finds_nothing(sql):
+    statement = """SELECT count(*) FROM "Order" WHERE $1 = 'all' OR state = $1"""
+    assert [sql(statement, each) for each in ("all", "paid", "payed")] == [[(2,)], [(1,)], [(0,)]]
+
+
+def test_each_item_of_a_long_list_is_checked(sql):
+    statement = 'SELECT count(*) FROM "Order" WHERE amount IN ?'
+    assert sql(statement, [D(each) / 100 for each in range(5_000)]) == [(1,)]
+    assert sql(statement, [*map(D, range(5_000)), D("0.134"), D(7)]) == [(0,)]
+    with pytest.raises(Refuse, match="Round it"):
+        sql(statement, [*map(D, range(5_000)), D("1." + "1" * 40), D(7)])
+
+
+def test_no_macro_reads_the_clock(sql):
+    query = r"""SELECT function_name, len(parameters) FROM duckdb_functions()
+        WHERE regexp_matches(macro_definition, 'current_(timestamp|date|time|local)|now\(|today\(')"""
+    macros = duckdb.connect().execute(query).fetchall()
+    assert ("ago", 1) in macros
+    for name, count in macros:
+        with pytest.raises(Refuse, match="clock"):
+            sql(f"SELECT {name}({', '.join(['INTERVAL 1 DAY'] * count)})")
+
+
+@pytest.mark.parametrize("zone", ["BST", "ist", "CST", "NST"])
+def test_an_ambiguous_zone_is_refused(sql, zone):
+    statement = "SELECT hour(TIMESTAMPTZ '2026-07-01 20:00:00Z' AT TIME ZONE ?)"
+    assert [sql(statement, each) for each in ("europe/london", "JST")] == [[(21,)], [(5,)]]
+    with pytest.raises(Refuse, match="several time zones"):
+        sql(statement, zone)

@@ -106,9 +106,9 @@ def test_a_user_that_leaves_ends_its_statement_but_not_the_process():
             raise KeyboardInterrupt
 
     def rows(waiting, statement):
-        limits = {"timeout_s": 600, "bytes_max": 1_000, "has_clock": False}
+        limits = {"timeout_s": 600, "bytes_max": 1_000, "is_outside": False}
         with process.turn(waiting), process.result(statement, [], **limits) as (_, chunks):
-            return list(chunks)
+            return [each.rows() for each in chunks]
 
     process = SqlProcess()
     try:

@@ -1,10 +1,10 @@
 """SQL returns each field's values as the app has them."""
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum, IntEnum
-from typing import Annotated, Any, Literal, Optional
+from typing import Annotated, Any, Literal, NamedTuple, Optional
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -165,7 +165,7 @@ def test_decimals_without_a_type_in_sql_must_be_cast():
             "* FROM Loose ORDER BY 2 --",
             "max(value) FROM Loose, json_each(meta) --",
         ):
-            with pytest.raises(Refuse, match=r"as text.*CAST"):
+            with pytest.raises(Refuse, match=r"as text.*CAST|too many digits.*cast"):
                 sql(f"SELECT {expression} FROM Loose")
         assert sql("SELECT sum(CAST(amount AS DECIMAL(38, 4))) FROM Loose") == [(Decimal("1000000000.0033"),)]
         statement = (
@@ -174,3 +174,140 @@ def test_decimals_without_a_type_in_sql_must_be_cast():
         assert sql(statement) == [(str(rows[0].amount), True, 1)]
         sql.test.delete(sql.table, 1)
         assert sql("SELECT sum(amount) FROM Loose") == [(10**9,)]
+
+
+class Item(NamedTuple):
+    sku: str
+    units: int
+
+
+@dataclass
+class Parcel:
+    id: int
+    details: dict[str, Any]
+    item: Item
+    seats: int | Literal["unlimited"]
+
+
+@pytest.fixture(scope="module")
+def parcels():
+    rows = [Parcel(n, {"kg": n, "city": f"c{n}", "box": {"cm": n / 2}}, Item("tea", n), n) for n in (9, 10, 100)]
+    with sql_on(*rows) as sql:
+        yield sql
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "max(details.kg) FROM Parcel",
+        "id FROM Parcel ORDER BY details->'kg'",
+        "id FROM Parcel ORDER BY details->'box'->>'cm'",
+        "id FROM Parcel ORDER BY item[2]",
+        "id FROM Parcel ORDER BY coalesce(seats, '0')",
+        "seats FROM Parcel ORDER BY 1",
+        "id FROM Parcel WHERE seats > '50'",
+        "arg_max(id, seats) FROM Parcel",
+        "rank() OVER (ORDER BY kg) FROM (SELECT details.kg AS kg FROM Parcel)",
+    ],
+)
+def test_numbers_that_are_text_are_not_ordered(parcels, statement):
+    with pytest.raises(Refuse, match=r"10 before 9.*CAST"):
+        parcels(f"SELECT {statement}")
+
+
+@pytest.mark.parametrize(
+    ("statement", "expected"),
+    [
+        ("max(CAST(details->>'kg' AS BIGINT)) FROM Parcel", 100),
+        ("max(details->>'city') FROM Parcel", "c9"),
+        ("id FROM Parcel WHERE seats = '10'", 10),
+        ("count(*) FROM Parcel GROUP BY seats ORDER BY count(seats), max(id) LIMIT 1", 1),
+        ("id FROM Parcel ORDER BY seats = 'unlimited', TRY_CAST(seats AS BIGINT) DESC LIMIT 1", 100),
+        ("details.kg FROM Parcel ORDER BY id DESC LIMIT 1", 100),
+    ],
+)
+def test_numbers_that_are_text_can_be_cast_shown_and_grouped(parcels, statement, expected):
+    assert parcels(f"SELECT {statement}") == [(expected,)]
+
+
+def test_a_statement_is_checked_again_when_a_member_gets_its_first_number():
+    with sql_on(Parcel(1, {"kg": "light"}, Item("tea", 1), 1)) as sql:
+        assert sql("SELECT max(details->>'kg') FROM Parcel") == [("light",)]
+        sql.test.put(sql.table, Parcel(2, {"kg": 9}, Item("tea", 1), 1))
+        with pytest.raises(Refuse, match="10 before 9"):
+            sql("SELECT max(details->>'kg') FROM Parcel")
+
+
+@dataclass
+class Charge:
+    id: int
+    tenant: str
+    price: Decimal
+    rate: Decimal
+    reference: str = "7"
+
+
+@pytest.mark.parametrize(
+    ("price", "rate"),
+    [(Decimal(100) / 3, Decimal(1) / 30), (Decimal("1e-40"), Decimal(0)), (Decimal(1), Decimal("1e-33"))],
+)
+def test_a_long_decimal_stops_only_the_statements_that_use_its_row(price, rate):
+    tax = "SELECT tenant, sum(price * rate) AS price FROM Charge WHERE tenant = ? GROUP BY 1 ORDER BY price"
+    own = Charge(1, "north", Decimal("125000.50"), Decimal("0.19"))
+    with sql_on(own, Charge(2, "south", price, rate)) as sql:
+        assert sql(tax, "north") == [("north", own.price * own.rate)]
+        joined = "SELECT sum(price * rate) FROM Charge JOIN range(2) ON range = id"
+        assert sql(joined) == [(own.price * own.rate,)]
+        with pytest.raises(Refuse, match=r"too many digits in `(price|rate)`. Round .* DOUBLE.$"):
+            sql("SELECT sum(price * rate) FROM Charge")
+
+
+@pytest.mark.parametrize(
+    "expression",
+    [
+        "CAST(reference AS BIGINT)",
+        "strptime(reference, '%Y')",
+        "error(reference)",
+        "reference::JSON",
+        "timezone(reference, TIMESTAMP '2026-01-01')",
+    ],
+)
+def test_an_error_quotes_no_row(expression):
+    with sql_on(Charge(1, "south", Decimal(1), Decimal(1), "IBAN SOUTH")) as sql, pytest.raises(Refuse) as refused:
+        sql(f"SELECT {expression} FROM Charge")
+    assert "failed while it ran" in str(refused.value)
+    assert "SOUTH" not in str(refused.value)
+
+
+def test_fields_that_differ_only_in_case_are_left_out():
+    with sql_on(make_dataclass("Reading", [("id", int), ("t", int), ("T", int)])(1, 2, 300)) as sql:
+        assert sql("SELECT * FROM Reading") == [(1,)]
+        with pytest.raises(Refuse, match="ignores case"):
+            sql('SELECT "T" FROM Reading')
+
+
+@dataclass
+class Place:
+    city: str
+    tags: list[str]
+
+
+@dataclass
+class Shop:
+    id: int
+    place: Place
+    details: dict[str, Any]
+
+
+def test_a_text_of_a_nested_row_is_not_used_as_json():
+    with sql_on(Shop(1, Place("10115", ["a"]), {"city": "Wick"})) as sql:
+        for statement in (
+            "count(*) FROM Shop WHERE json_extract(place, '$.city') = '10115'",
+            "json_extract(place, '$.tags[0]') FROM Shop",
+            "value FROM Shop, json_each(place.tags)",
+        ):
+            with pytest.raises(Refuse, match="->>"):
+                sql(f"SELECT {statement}")
+        allowed = "json_extract(place, '$.tags'), place ->> 'city', json_type(json_extract(place, '$.city'))"
+        assert sql(f"SELECT {allowed}, details -> 'city' FROM Shop") == [(["a"], "10115", "VARCHAR", "Wick")]
+        assert sql("SELECT value ->> '$' FROM Shop, json_each(place.tags)") == [("a",)]

@@ -157,11 +157,10 @@ class SqlSession(ExitStack):
                 for batch in mirrors[app].batches(table):
                     process.insert(created.table, 0, [b""] * len(batch), msgspec.json.encode(batch)[1:-1])
                     process.flush()
-            result = process.result(statement, [], timeout_s=inf, bytes_max=inf, has_clock=True)
+            result = process.result(statement, [], timeout_s=inf, bytes_max=inf, is_outside=True)
             header, chunks = stack.enter_context(result)
-            yield SqlAnswer(
-                header.columns, _cells(header, chain.from_iterable(chunks), with_zones=with_zones), moments
-            )
+            found = chain.from_iterable(each.rows() for each in chunks)
+            yield SqlAnswer(header.columns, _cells(header, found, with_zones=with_zones), moments)
 
 
 def _paths_of(tables: Mapping[str, list[str]]) -> dict[tuple[str, str], list[TablePath]]:

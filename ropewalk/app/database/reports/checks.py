@@ -12,12 +12,18 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from decimal import Decimal, InvalidOperation
 from typing import Any, Final
 
-from ropewalk.app.database.reports.columns import TextNumbers, quoted_text
+from ropewalk.app.database.reports.columns import quoted_text
 from ropewalk.app.database.reports.messages import TableNames
-
-Node = dict[str, Any]
-Span = tuple[int, int]
-"""The offset and the length of an expression in its statement, in bytes."""
+from ropewalk.app.database.reports.syntax import (
+    InvalidStatement,
+    Node,
+    Span,
+    arguments_of,
+    column_name,
+    function_name,
+    nodes_in,
+    span_of,
+)
 
 _QUERY_NODES: Final = {"SELECT_NODE", "SET_OPERATION_NODE", "RECURSIVE_CTE_NODE", "CTE_NODE"}
 _TABLE_FUNCTIONS: Final = {"unnest", "range", "generate_series", "json_each", "json_tree", "repeat", "repeat_row"}
@@ -29,10 +35,15 @@ _CLOCK_FUNCTIONS: Final = {
     *("now", "today", "current_date", "current_localtime", "current_localtimestamp"),
     *("get_current_time", "get_current_timestamp", "transaction_timestamp"),
 }
+_CLOCK_MACROS: Final = {"ago", "pg_conf_load_time", "pg_postmaster_start_time"}
+_READS_CLOCK: Final = "A query's SQL can't read the clock. Pass `app.now()` as a parameter."
+_AMBIGUOUS_ZONES: Final = {"ACT", "ART", "AST", "BST", "CST", "ECT", "IST", "NST", "SST"}
+"""Abbreviations with several meanings. ICU takes BST for Dhaka, ART for Cairo, and NST for Auckland."""
+
 _FLOAT_FUNCTIONS: Final = {"product", "fsum", "kahan_sum", "sumkahan"}
 _LIST_AGGREGATES: Final = {"aggregate", "list_aggr", "list_aggregate", "array_aggr", "array_aggregate"}
 _INTERPOLATING_FUNCTIONS: Final = {"median", "quantile_cont", "mad"}
-_EXTRACTING_FUNCTIONS: Final = re.compile(r"->>|json_(extract.*|value)|(struct|list|array|map)_extract.*|element_at")
+_JSON_USES: Final = re.compile(r"->>|json.*|to_json|OPERATOR_IS_(NOT_)?NULL")
 _EQUALITIES: Final = {
     *("COMPARE_EQUAL", "COMPARE_NOTEQUAL", "COMPARE_IN", "COMPARE_NOT_IN"),
     *("COMPARE_DISTINCT_FROM", "COMPARE_NOT_DISTINCT_FROM"),
@@ -41,16 +52,9 @@ _INTEGERS: Final = {
     f"{sign}{size}" for sign in ("", "U") for size in ("TINYINT", "SMALLINT", "INTEGER", "BIGINT", "HUGEINT")
 }
 _OFFSET: Final = re.compile(r":\d\d(\.\d+)? ?[+-](?!00(:?00)?$)\d")
+_PLACES_MAX: Final = 99
 _CHOICES_SHOWN: Final = 20
 _ONLY_READS: Final = "A statement only reads tables"
-
-
-class InvalidStatement(Exception):
-    """A statement that must not run. A new copy of the tables to `reload` might let it."""
-
-    def __init__(self, detail: str, reload: Sequence[str] = ()) -> None:
-        super().__init__(detail)
-        self.reload = list(reload)
 
 
 class LostPlaces(InvalidStatement):
@@ -59,22 +63,6 @@ class LostPlaces(InvalidStatement):
     def __init__(self, detail: str, operand: Span, scale: int) -> None:
         super().__init__(detail)
         self.operand, self.scale = operand, scale
-
-
-def span_of(expression: Node) -> Span:
-    """Return the place of an expression of a syntax tree or a plan."""
-    return expression.get("query_location", -1), expression.get("query_location_length", 0)
-
-
-def nodes_in(tree: Any) -> Iterator[Node]:
-    """Yield all objects in JSON data."""
-    pending = [tree]
-    while pending:
-        if type(each := pending.pop()) is dict:
-            yield each
-            pending += each.values()
-        elif type(each) is list:
-            pending += each
 
 
 def table_names(tree: Node) -> TableNames:
@@ -99,35 +87,22 @@ def table_names(tree: Node) -> TableNames:
     return TableNames(sorted(paths), subqueries)
 
 
-def check_text_numbers(tree: Node, columns: Collection[tuple[str, str, TextNumbers]]) -> None:
-    """Raise InvalidStatement if a value that is text for want of a type is used, other than to show or cast it.
+def check_clock(tree: Node) -> None:
+    """Raise InvalidStatement for a macro that reads the clock. A plan has only its value."""
+    if _CLOCK_MACROS.intersection(map(function_name, nodes_in(tree))):
+        raise InvalidStatement(_READS_CLOCK)
 
-    Each of the `columns` has a table, a column, and a name within that.
+
+def check_plan(
+    plan: Node, tree: Node, parameters: Collection[range], *, storage_schema: str, has_clock: bool
+) -> None:
+    """Raise InvalidStatement unless a statement's plan reads only the stored tables, and is exact.
+
+    `parameters` has the places of the literals that stand for parameters.
     """
-    nodes, query = list(nodes_in(tree)), tree["node"]
-    named = {name.lower() for node in nodes for name in node.get("column_names", ())}
-    is_walked = any(node.get("function_name", "").lower() in ("json_each", "json_tree") for node in nodes)
-    # Such clauses use a column of the result without naming its source.
-    is_indirect = any(map(_is_positional, _sorting_expressions(query))) or query["type"] != "SELECT_NODE"
-    shown = (
-        set() if is_indirect else {id(each) for each in query["select_list"] if each["alias"].lower() not in named}
-    )
-    has_star = any(node.get("class") == "STAR" for node in nodes)
-    for table, column, numbers in columns:
-        names = {numbers.name.lower(), *(("value", "atom") if is_walked and numbers.is_in_json else ())}
-        json_column = column.lower() if numbers.is_in_json else ""
-        is_used = column.lower() in named and _is_used(query, names, json_column, shown, is_cast=False)
-        if is_used or (is_indirect and has_star and numbers.name == column):
-            raise InvalidStatement(
-                f"`{numbers.name}` in {table} {numbers.reason}, so SQL has it as text. Say how to read it, as in "
-                "CAST(… AS DECIMAL(38, 10)) or CAST(… AS TEXT).",
-                [table] if numbers.is_fallback else [],
-            )
-
-
-def check_plan(plan: Node, tree: Node, *, storage_schema: str, has_clock: bool) -> None:
-    """Raise InvalidStatement unless a statement's plan reads only the stored tables, and is exact."""
-    casts = {node["query_location"]: _declared_scales(node) for node in nodes_in(tree) if node.get("class") == "CAST"}
+    casts = _casts_in(tree)
+    _check_zones(tree)
+    _check_texts_as_json(plan, tree)
     for node in nodes_in(plan):
         name, children = _name_of(node), node.get("children", ())
         if node.get("type") == "LOGICAL_GET":
@@ -141,7 +116,7 @@ def check_plan(plan: Node, tree: Node, *, storage_schema: str, has_clock: bool) 
         elif name in _FORBIDDEN_FUNCTIONS:
             raise InvalidStatement(f"{_ONLY_READS}, and can't use {name}().")
         elif not has_clock and (name in _CLOCK_FUNCTIONS or (name == "age" and len(children) == 1)):
-            raise InvalidStatement("A query's SQL can't read the clock. Pass `app.now()` as a parameter.")
+            raise InvalidStatement(_READS_CLOCK)
         elif _is_cast(node):
             if not _is_explicit(node, casts):
                 _check_cast(node)
@@ -152,56 +127,35 @@ def check_plan(plan: Node, tree: Node, *, storage_schema: str, has_clock: bool) 
         elif any(_floats_decimal(each, casts) for each in children):
             _check_floats(node, name)
         if node["type"] in _EQUALITIES:
-            _check_choices(children)
+            _check_choices(children, parameters)
 
 
-def _sorting_expressions(query: Node) -> Iterator[Node]:
-    for modifier in query.get("modifiers", ()):
-        yield from (each["expression"] for each in modifier.get("orders", ()))
-    yield from query.get("group_expressions", ())
+def check_casts(plan: Node, tree: Node) -> None:
+    """Raise InvalidStatement if a cast that DuckDB has added to a plan may change a value."""
+    casts = _casts_in(tree)
+    for node in nodes_in(plan):
+        if "return_type" in node and "expression_class" in node and _is_cast(node) and not _is_explicit(node, casts):
+            _check_cast(node)
 
 
-def _is_positional(expression: Node) -> bool:
-    return expression["class"] in ("CONSTANT", "STAR", "POSITIONAL_REFERENCE")
+def places_of(value: object) -> int | None:
+    """Return the places that a number or its text needs, or None for any other value."""
+    try:
+        number = Decimal(str(value))
+    except InvalidOperation:
+        return None
+    if len(str(value)) >= _PLACES_MAX or abs(number.adjusted()) >= _PLACES_MAX:
+        return _PLACES_MAX
+    return len(f"{number:f}".partition(".")[2].rstrip("0"))
 
 
-def _is_used(data: Any, names: set[str], json_column: str, shown: set[int], *, is_cast: bool) -> bool:
-    """Return True if one of some names is reached, other than through extractions from a cast or a shown column."""
-    if type(data) is list:
-        return any(_is_used(each, names, json_column, shown, is_cast=False) for each in data)
-    if type(data) is not dict:
-        return False
-    is_cast |= id(data) in shown
-    if data.get("class") == "COLUMN_REF":
-        *outer, last = (each.lower() for each in data["column_names"])
-        is_member = not json_column or json_column in outer or last in ("value", "atom")
-        return last in names and is_member and not is_cast
-    if data.get("class") == "CAST":
-        return _is_used(data["child"], names, json_column, shown, is_cast=True)
-    if data.get("type") in ("OPERATOR_IS_NULL", "OPERATOR_IS_NOT_NULL"):
-        return _is_used(data["children"][0], names, json_column, shown, is_cast=True)
-    if len(operands := _extraction_operands(data)) != 2:
-        return any(_is_used(each, names, json_column, shown, is_cast=False) for each in data.values())
-    subject, path = operands
-    if path["class"] != "CONSTANT":
-        # Any member may be meant.
-        return not is_cast and (bool(json_column) or _is_used(operands, names, json_column, shown, is_cast=False))
-    members = [
-        each for each in re.split(r'[$./"]|\[[^]]*]', path["literal"]["text"].lower()) if each.strip("-0123456789")
-    ]
-    if members and (members[-1] in names or members[-1] == "*") and not is_cast:
-        return True
-    return _is_used(subject, names, json_column, shown, is_cast=is_cast or bool(members and json_column))
+def has_offset(value: object) -> bool:
+    """Return True for the text of a time with an offset from UTC."""
+    return _OFFSET.search(str(value)) is not None
 
 
-def _extraction_operands(node: Node) -> list[Node]:
-    if node.get("type") in ("STRUCT_EXTRACT", "ARRAY_EXTRACT"):
-        return list(node["children"])
-    if node.get("class") == "LAMBDA" and node["expr"]["class"] == "CONSTANT":
-        return [node["lhs"], node["expr"]]
-    if node.get("class") == "FUNCTION" and _EXTRACTING_FUNCTIONS.fullmatch(node["function_name"].lower()):
-        return [each["expression"] for each in node["arguments"]]
-    return []
+def _casts_in(tree: Node) -> dict[int, set[int]]:
+    return {node["query_location"]: _declared_scales(node) for node in nodes_in(tree) if node.get("class") == "CAST"}
 
 
 def _declared_scales(cast: Node) -> set[int]:
@@ -297,7 +251,7 @@ def _check_cast(cast: Node) -> None:
                 )
         elif target["id"] == "VARCHAR":
             _check_not_as_json(source)
-        elif target["id"] == "TIMESTAMP" and any(_OFFSET.search(str(each)) for each in constants or ()):
+        elif target["id"] == "TIMESTAMP" and any(map(has_offset, constants or ())):
             raise InvalidStatement("This would ignore a time's offset. Write TIMESTAMPTZ '…', or give it in UTC.")
 
 
@@ -311,12 +265,8 @@ def _check_not_as_json(kind: Node) -> None:
 
 def _check_places(constants: list[Any], scale: int, operand: Span, *, is_text: bool) -> None:
     for value in constants:
-        try:
-            places = len(f"{Decimal(str(value)):f}".partition(".")[2].rstrip("0")) if len(str(value)) < 100 else 99
-        except InvalidOperation:
-            # DuckDB refuses it, unless it is NULL.
-            continue
-        if places > scale:
+        # DuckDB refuses any other text.
+        if (places := places_of(value)) is not None and places > scale:
             remedy = "Give it as a number, not as text" if is_text else f"Cast the others to DECIMAL(38, {places})"
             detail = f"This would round {str(value)[:50]} to the {scale} places of the other values. {remedy}."
             raise InvalidStatement(detail) if is_text else LostPlaces(detail, operand, places)
@@ -355,14 +305,66 @@ def _check_floats(expression: Node, name: str) -> None:
         )
 
 
-def _check_choices(operands: Sequence[Node]) -> None:
-    """Raise InvalidStatement if an enum is compared with a text that it can't be."""
+def _check_choices(operands: Sequence[Node], parameters: Collection[range]) -> None:
+    """Raise InvalidStatement if an enum is compared with a literal that it can't be. A parameter may be anything."""
     types = [_type_of(each["children"][0] if _is_cast(each) else each) for each in operands]
     if not (choices := [value for each in types if each["id"] == "ENUM" for value in each["type_info"]["values"]]):
         return
-    for text in (value for each in operands for value in _constants_in(each) or ()):
+    written = [each for each in operands if not any(span_of(each)[0] in place for place in parameters)]
+    for text in (value for each in written for value in _constants_in(each) or ()):
         if isinstance(text, str) and text not in choices:
             shown = [*map(quoted_text, choices[:_CHOICES_SHOWN]), *["…"] * (len(choices) > _CHOICES_SHOWN)]
             raise InvalidStatement(
                 f"The column is never {quoted_text(text[:64])}. Its values are {', '.join(shown)}."
             )
+
+
+def _check_zones(tree: Node) -> None:
+    calls = [each for each in nodes_in(tree) if function_name(each) in ("timezone", "make_timestamptz")]
+    for operand in (each for call in calls for each in arguments_of(call) if each["class"] == "CONSTANT"):
+        if (zone := operand["literal"].get("text", "")).upper() in _AMBIGUOUS_ZONES:
+            raise InvalidStatement(f"{zone} is the name of several time zones. Name a place, such as Europe/London.")
+
+
+def _check_texts_as_json(plan: Node, tree: Node) -> None:
+    """Raise InvalidStatement if a text in a nested row or a list is used as JSON, which equals no plain text."""
+    remedy = "This gives a text as JSON, in quotes. Write `address ->> 'city'`, `address.city` or `unnest(tags)`."
+    calls = [each for each in nodes_in(plan) if "expression_class" in each]
+    # JSON's own functions expect it, and it is NULL if the text is.
+    harmless = [each for each in calls if _JSON_USES.fullmatch(_name_of(each) or each["type"])]
+    operands = {id(each) for call in harmless for each in call.get("children", ())}
+    for call in calls:
+        if _name_of(call) == "json_extract" and id(call) not in operands:
+            subject, path = call["children"]
+            steps = re.findall(r"[^$./\[\]\"]+", str((_constants_in(path) or [""])[0]))
+            if _is_cast(subject) and _has_only_texts(_type_of(subject["children"][0]), steps):
+                raise InvalidStatement(remedy)
+    as_json = {
+        id(each)
+        for node in nodes_in(tree)
+        if _JSON_USES.fullmatch(function_name(node))
+        for each in arguments_of(node)
+    }
+    if any(column_name(node) in ("value", "atom") and id(node) not in as_json for node in nodes_in(tree)):
+        for node in nodes_in(plan):
+            if node.get("type") == "LOGICAL_GET" and _name_of(node) == "json_each" and node.get("children"):
+                subjects = node["children"][0].get("expressions", ())[:1]
+                has_path = len(node["input_table_types"]) > 1
+                if not has_path and any(_has_only_texts(_type_of(each), ["*"]) for each in subjects):
+                    raise InvalidStatement(remedy)
+
+
+def _has_only_texts(kind: Node, steps: Sequence[str]) -> bool:
+    """Return True if a path into a nested type ends at a text, or at a value that JSON has as one."""
+    inner = _inner_types(kind)
+    if not steps or not inner:
+        return False
+    if kind["id"] == "MAP":
+        inner = [("", _inner_types(inner[0][1])[1][1])]
+    reached = [each for name, each in inner if name in ("", steps[0].lower()) or steps[0] == "*"]
+    if steps[1:]:
+        return any(_has_only_texts(each, steps[1:]) for each in reached)
+    return bool(reached) and not any(
+        _inner_types(each) or each["id"] == "BOOLEAN" or (each.get("type_info") or {}).get("alias")
+        for each in reached
+    )

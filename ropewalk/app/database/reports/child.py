@@ -21,7 +21,6 @@ from typing import Final, NoReturn
 
 import duckdb
 
-from ropewalk.app.database.reports.checks import InvalidStatement
 from ropewalk.app.database.reports.engine import SqlEngine
 from ropewalk.app.database.reports.messages import (
     LENGTH_BYTES,
@@ -35,6 +34,7 @@ from ropewalk.app.database.reports.messages import (
     RunStatement,
     framed,
 )
+from ropewalk.app.database.reports.syntax import InvalidStatement
 from ropewalk.host.memory_limit import private_bytes
 
 _NICENESS: Final = 5
@@ -93,6 +93,8 @@ class _Server:
                 self._send(frame)
         except _ERRORS as error:
             refusal = self._engine.refusal_for(error)
+            if request.is_outside and refusal.with_values:
+                refusal = Refusal(refusal.code, refusal.with_values, refusal.reload)
             if time.monotonic() >= ends_s:
                 detail = f"The statement exceeded its time limit of {request.timeout_s:.3g} s."
                 refusal = Refusal("timeout", detail, refusal.reload)

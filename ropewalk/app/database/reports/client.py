@@ -17,6 +17,7 @@ import threading
 from collections.abc import Collection, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
+from itertools import count, takewhile
 from math import inf
 from typing import Any, Final, NoReturn, TypeVar, cast
 
@@ -111,7 +112,7 @@ class SqlProcess:
 
     def __init__(self, *, memory_bytes: int = 0) -> None:
         memory_bytes = memory_bytes or int((memory_bytes_max() or _UNKNOWN_MEMORY_BYTES) * SQL_MEMORY_SHARE)
-        self._parent_pid, self._memory_bytes = os.getpid(), memory_bytes
+        self._parent_pid, self.memory_bytes = os.getpid(), memory_bytes
         numbers = self._parent_pid, max(1, (os.cpu_count() or 1) // 2), memory_bytes
         self._connection, theirs = socket.socketpair()
         try:
@@ -212,14 +213,15 @@ class SqlProcess:
 
     @contextmanager
     def result(
-        self, statement: str, parameters: Sequence[Any], *, timeout_s: float, bytes_max: float, has_clock: bool
-    ) -> Iterator[tuple[Header, Iterator[list[tuple[Any, ...]]]]]:
+        self, statement: str, parameters: Sequence[Any], *, timeout_s: float, bytes_max: float, is_outside: bool
+    ) -> Iterator[tuple[Header, Iterator[Chunk]]]:
         """Run a statement, and yield its header and its rows in chunks. Leaving the block early ends it."""
         self._number += 1
-        self._queue(RunStatement(self._number, statement, list(parameters), timeout_s, bytes_max, has_clock))
+        self._queue(RunStatement(self._number, statement, list(parameters), timeout_s, bytes_max, is_outside))
         try:
             header = self._reply(Header, timeout_s + _SILENCE_S)
-            yield header, iter(lambda: self._reply(Chunk, timeout_s + _SILENCE_S).rows, [])
+            chunks = (self._reply(Chunk, timeout_s + _SILENCE_S) for _ in count())
+            yield header, takewhile(lambda chunk: chunk.count, chunks)
         finally:
             self._queue(Cancel(self._number))
             with suppress(OSError):
@@ -260,7 +262,8 @@ class SqlProcess:
                 continue
             if isinstance(reply, Refusal):
                 error = OutdatedCopy if reply.reload and reply.code == "invalid_sql" else Refuse
-                raise error(reply.code, reply.detail, 413 if reply.code == "too_large" else 422)
+                cause = ValueError(reply.with_values) if reply.with_values else None
+                raise error(reply.code, reply.detail, 413 if reply.code == "too_large" else 422) from cause
             return cast(R, reply)
 
     def _exchange(self) -> bool:
@@ -287,7 +290,7 @@ class SqlProcess:
         self.close()
         match self._process.returncode:
             case ExitCode.OUT_OF_MEMORY:
-                limit = f"the limit of {self._memory_bytes // 10**6} MB of memory"
+                limit = f"the limit of {self.memory_bytes // 10**6} MB of memory"
                 raise Refuse("too_large", f"The statement and its tables need more than {limit}. Select less.", 413)
             case ExitCode.OUT_OF_TIME:
                 raise Refuse("timeout", "The statement exceeded its time limit.", 422)

@@ -9,6 +9,7 @@ Checked by: tests/app/reports/test_types.py
 
 import re
 from base64 import b64decode
+from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from datetime import timedelta
 from decimal import Context, Decimal, localcontext
@@ -56,15 +57,21 @@ _JSON_CLASSES: Final[dict[Kind, set[type]]] = {
 _PARSED: Final = (Kind.DATE, Kind.DATETIME, Kind.TIME, Kind.UUID)
 _OTHER_TYPE: Final = "has values of another type than it declares"
 _DECIMALS_AS_TEXT: Final = "has decimals among values of other types"
+_NUMBERS_AS_TEXT: Final = "has numbers, but no numeric type"
+_TOO_MANY_DIGITS: Final = f"has decimals that together need over {DIGITS_MAX} digits"
 
 
 class TextNumbers(NamedTuple):
-    """A name within a column whose values are text, but must not compare as such. It may be a JSON member's."""
+    """A name within a column whose values are text, but must not compare as such. It may be a JSON member's.
+
+    Integers and floats have one text each, so they may be compared for equality, and are `is_only_unordered`.
+    """
 
     name: str
     reason: str
     is_in_json: bool = False
     is_fallback: bool = False
+    is_only_unordered: bool = False
 
 
 class _Misfit(Exception):
@@ -78,6 +85,7 @@ class Column:
         self._name, self._kind = name, shape.kind
         self._members = {member: Column(member or name, each) for member, each in shape.members.items()}
         self._choices, self._decimals = set(shape.choices), set(shape.decimals)
+        self._numbers = {ITEM} if shape.has_numbers else set()
         self._digits = self._scale = 0
         self._is_huge = False
         self._has_zones: bool | None = None
@@ -112,8 +120,24 @@ class Column:
             yield TextNumbers(self._name, self._fallback, is_fallback=True)
         for name in self._decimals:
             yield TextNumbers(name or self._name, _DECIMALS_AS_TEXT, is_in_json=name != ITEM)
+        for name in self._numbers:
+            yield TextNumbers(name or self._name, _NUMBERS_AS_TEXT, is_in_json=name != ITEM, is_only_unordered=True)
         for member in self._members.values():
             yield from member.text_numbers()
+
+    def count_text_numbers(self) -> int:
+        """Return a number that grows whenever `text_numbers` gets a name."""
+        inner = sum(each.count_text_numbers() for each in self._members.values())
+        return len(self._decimals) + len(self._numbers) + inner
+
+    def decimal_places(self) -> Iterator[tuple[str, int | None]]:
+        """Yield the name of each scalar in the column, in lower case, with its places if it is a decimal."""
+        if self._fallback == _TOO_MANY_DIGITS:
+            yield self._name.lower(), DIGITS_MAX
+        elif self._kind is not Kind.RECORD:
+            yield self._name.lower(), self._scale if self._kind is Kind.DECIMAL else None
+        for member in self._members.values():
+            yield from member.decimal_places()
 
     def fit(self, values: list[Any], *, has_tags: bool) -> list[Any]:
         """Widen the type for some stored values, and return them for DuckDB: the same list if none has changed."""
@@ -130,6 +154,8 @@ class Column:
         if has_tags:
             self._decimals.update(_tagged_decimals(values, ITEM))
             values = without_tags(values)
+        if self._kind is Kind.JSON:
+            self._numbers.update(_names_of_numbers(values, ITEM))
         if self._kind is Kind.JSON or {*map(type, values)} <= {str, NoneType}:
             return values
         return [each if each is None or type(each) is str else msgspec.json.encode(each).decode() for each in values]
@@ -217,7 +243,7 @@ class Column:
                 numbers = [each.normalize() for each in numbers]
                 scale = max(self._scale, _scale_of(numbers))
         if digits + scale > DIGITS_MAX:
-            raise _Misfit(f"has decimals that together need over {DIGITS_MAX} digits")
+            raise _Misfit(_TOO_MANY_DIGITS)
         self._digits, self._scale = digits, scale
         return [f"{each:f}" for each in numbers] if is_long or "e" in "".join(texts).lower() else texts
 
@@ -272,3 +298,21 @@ def _tagged_decimals(data: Any, name: str) -> Iterator[str]:
     elif type(data) is dict:
         for member, each in data.items():
             yield from _tagged_decimals(each, name if member == VALUE else member)
+
+
+def _names_of_numbers(values: list[Any], name: str) -> Iterator[str]:
+    """Yield the name of the closest member around each integer or float in some JSON values. It works in bulk."""
+    classes = {*map(type, values)}
+    if int in classes or float in classes:
+        yield name
+    if list in classes:
+        yield from _names_of_numbers([item for each in values if type(each) is list for item in each], name)
+    if dict in classes:
+        members = defaultdict[str, list[Any]](list)
+        for each in values:
+            if type(each) is dict:
+                for member, value in each.items():
+                    if type(value) is not str:
+                        members[member].append(value)
+        for member, own in members.items():
+            yield from _names_of_numbers(own, member)

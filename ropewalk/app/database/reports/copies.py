@@ -39,12 +39,12 @@ _TAG_BYTES: Final = TAG.encode()
 
 
 class TableCopy:
-    """A table. `version` counts the changes of its types. With `has_deleted`, these may be wider than needed."""
+    """A table. With `has_deleted`, its types may be wider than needed."""
 
     def __init__(self, database: duckdb.DuckDBPyConnection, description: CreateTable, number: int) -> None:
         self._database, self.description = database, description
         self._stored = f"{STORAGE_SCHEMA}.t{number}"
-        self.version, self.has_deleted = 0, False
+        self._rebuilds, self.has_deleted = 0, False
         shapes = description.columns | ({EXTRA_COLUMN: Shape(Kind.JSON)} if description.has_extras else {})
         self._columns = {name: Column(name, shape) for name, shape in shapes.items()}
         self._deletions: list[DeleteRows] = []
@@ -52,6 +52,15 @@ class TableCopy:
         self._waiting_bytes = self._waiting_ids = self._inserted = self._deleted = 0
         self._types = self._needed_types()
         self._create(", ".join(f"NULL::{kind} AS {name}" for name, kind in self._types.items()) + " WHERE false")
+
+    @property
+    def version(self) -> tuple[int, int]:
+        """A value that changes with all that the check of a statement depends on."""
+        return self._rebuilds, sum(each.count_text_numbers() for each in self._columns.values())
+
+    def decimal_places(self) -> Iterator[tuple[str, int | None]]:
+        """Yield the name of each column or member, with its places if it is a decimal."""
+        return (each for column in self._columns.values() for each in column.decimal_places())
 
     def text_numbers(self) -> Iterator[tuple[str, TextNumbers]]:
         """Yield the names that a statement must cast, each with its column."""
@@ -121,7 +130,7 @@ class TableCopy:
         self._inserted, self._deleted = self._inserted - self._deleted, 0
 
     def _create(self, selection: str) -> None:
-        self.version += 1
+        self._rebuilds += 1
         self._database.execute(f"CREATE OR REPLACE TABLE {self._stored} AS SELECT {selection}")
         # A table whose fields are all left out can still be counted.
         columns = ", ".join(map(quoted_name, self._columns)) or "NULL AS _ropewalk_row"

@@ -44,12 +44,16 @@ class Kind(Enum):
 
 
 class Shape(msgspec.Struct, frozen=True):
-    """A field's type. One that has no SQL type names its members that may be `decimals`, and itself as `ITEM`."""
+    """A field's type. One that has no SQL type names its members that may be `decimals`, and itself as `ITEM`.
+
+    A scalar of several types `has_numbers` if one of them is an integer or a float.
+    """
 
     kind: Kind
     members: "dict[str, Shape]" = {}
     choices: frozenset[str] = frozenset()
     decimals: frozenset[str] = frozenset()
+    has_numbers: bool = False
 
 
 class ExitCode(IntEnum):
@@ -103,14 +107,17 @@ class FindTables(msgspec.Struct, frozen=True):
 
 
 class RunStatement(msgspec.Struct, frozen=True):
-    """A request for a statement's `Header`, its `Chunk`s and an empty one. Only with `has_clock` may it read that."""
+    """A request for a statement's `Header`, its `Chunk`s and an empty one.
+
+    One that `is_outside` the app's code is an operator's, and may read the clock.
+    """
 
     number: int
     statement: str
     parameters: list[Any]
     timeout_s: float
     result_bytes_max: float
-    has_clock: bool
+    is_outside: bool
 
 
 class Cancel(msgspec.Struct, frozen=True):
@@ -134,17 +141,32 @@ class Header(msgspec.Struct, frozen=True):
 
 
 class Chunk(msgspec.Struct, frozen=True):
-    """Some rows of a result."""
+    """Some rows of a result. They are a pickle of their own, so that the parent can keep them encoded."""
 
-    rows: list[tuple[Any, ...]]
+    count: int
+    encoded: bytes
+
+    @classmethod
+    def of(cls, rows: list[tuple[Any, ...]]) -> "Chunk":
+        """Encode some rows."""
+        return cls(len(rows), pickle.dumps(rows, pickle.HIGHEST_PROTOCOL))
+
+    def rows(self) -> list[tuple[Any, ...]]:
+        """Decode the rows."""
+        rows: list[tuple[Any, ...]] = pickle.loads(self.encoded)
+        return rows
 
 
 class Refusal(msgspec.Struct, frozen=True):
-    """The end of a request that has failed. A new copy of the tables to `reload` might not fail."""
+    """The end of a request that has failed. A new copy of the tables to `reload` might not fail.
+
+    `with_values` is a longer `detail` for operators, which may quote any row.
+    """
 
     code: str
     detail: str
     reload: list[str] = []
+    with_values: str = ""
 
 
 Change = CreateTable | ClearPartition | DeleteRows | InsertRows

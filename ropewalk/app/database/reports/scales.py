@@ -7,16 +7,23 @@ Checked by: tests/app/reports/test_exactness.py
 """
 
 from collections import Counter
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 from itertools import islice
-from typing import Any, Final
+from typing import Final
 
-from ropewalk.app.database.reports.checks import Node, Span, nodes_in, span_of
-from ropewalk.app.database.reports.columns import quoted_name
+from ropewalk.app.database.reports.syntax import (
+    Node,
+    Parser,
+    Span,
+    arguments_of,
+    column_name,
+    nodes_in,
+    replaced,
+    span_of,
+)
 
 _CHOOSING_FUNCTIONS: Final = ("greatest", "least")
 _SHIFTING_FUNCTIONS: Final = ("lag", "lead")
-_IGNORED_MEMBERS: Final = ("alias", "query_location", "query_location_length")
 
 
 def choice_with(tree: Node, branch: Span) -> int | None:
@@ -24,42 +31,16 @@ def choice_with(tree: Node, branch: Span) -> int | None:
     return next((number for number, (each, _) in enumerate(_choices(tree)) if branch in map(span_of, each)), None)
 
 
-def with_scale(statement: str, tree: Node, choice: int, scale: int) -> str:
-    """Return a statement in which a choice has at least `scale` places. Check it with `has_only_zeros_added`."""
+def with_scale(parser: Parser, tree: Node, choice: int, scale: int) -> Node:
+    """Return a tree in which a choice has at least `scale` places."""
     branches, are_columns = _choice(tree, choice)
-    encoded = statement.encode()
-    for branch in sorted(branches, key=_extent, reverse=True):
-        start, end = _extent(branch)
-        widened = b" ((%b) + 0.%b) " % (encoded[start:end], b"0" * scale)
-        if are_columns and branch["class"] == "COLUMN_REF" and not branch["alias"]:
-            widened += f"AS {quoted_name(branch['column_names'][-1])} ".encode()
-        encoded = encoded[:start] + widened + encoded[end:]
-    return encoded.decode(errors="replace")
 
+    def widened(branch: Node) -> Node:
+        alias = branch["column_names"][-1] if are_columns and column_name(branch) else ""
+        return parser.expression(f"_0 + 0.{'0' * scale}", branch) | {"alias": alias}
 
-def has_only_zeros_added(before: Node, after: Node, choice: int) -> bool:
-    """Return True if `with_scale` has changed nothing else. DuckDB's locations leave out some parentheses."""
-    branches, _ = _choice(after, choice)
-    if not branches or any(each.get("function_name") != "+" for each in branches):
-        return False
-    return bool(_structure(after, {*map(id, branches)}) == _structure(before, ()))
-
-
-def _structure(data: Any, sums: Collection[int]) -> Any:
-    """Return a syntax tree without its locations and aliases, and with the first operands in place of some sums."""
-    if type(data) is list:
-        return [_structure(each, sums) for each in data]
-    if type(data) is not dict:
-        return data
-    if id(data) in sums:
-        return _structure(_arguments(data)[0], sums)
-    return {name: _structure(each, sums) for name, each in data.items() if name not in _IGNORED_MEMBERS}
-
-
-def _extent(expression: Node) -> tuple[int, int]:
-    """Return where an expression starts and ends. The span of some operators leaves out their operands."""
-    spans = [(start, start + length) for start, length in map(span_of, nodes_in(expression)) if length]
-    return min((start for start, _ in spans), default=0), max((end for _, end in spans), default=0)
+    changed: Node = replaced(tree, dict.fromkeys(map(id, branches), widened))
+    return changed
 
 
 def _choice(tree: Node, number: int) -> tuple[list[Node], bool]:
@@ -71,15 +52,13 @@ def _choices(tree: Node) -> Iterator[tuple[list[Node], bool]]:
     for node in nodes_in(tree):
         name = node.get("function_name", "").lower()
         if node.get("class") == "CASE":
-            branches = [*(each["then_expr"] for each in node["case_checks"]), node["else_expr"]]
-            # A CASE without ELSE has a NULL that is not in its text.
-            yield [each for each in branches if _extent(each)[1]], False
+            yield [*(each["then_expr"] for each in node["case_checks"]), node["else_expr"]], False
         elif node.get("type") == "OPERATOR_COALESCE":
             yield node["children"], False
         elif name in _CHOOSING_FUNCTIONS:
-            yield _arguments(node), False
+            yield arguments_of(node), False
         elif name in _SHIFTING_FUNCTIONS:
-            yield _arguments(node)[::2], False
+            yield arguments_of(node)[::2], False
         elif _is_positional_union(node):
             for column in zip(*_select_lists(node), strict=False):
                 yield [each for each in column if each is not None], True
@@ -105,7 +84,3 @@ def _select_lists(query: Node) -> Iterator[list[Node | None]]:
 
 def _names_in(tree: Node) -> Counter[str]:
     return Counter(name.lower() for node in nodes_in(tree) for name in node.get("column_names", ()))
-
-
-def _arguments(function: Node) -> list[Node]:
-    return [each["expression"] for each in function["arguments"]]

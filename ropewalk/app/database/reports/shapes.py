@@ -3,6 +3,7 @@
 Checked by: tests/app/reports/test_types.py
 """
 
+from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
@@ -40,6 +41,10 @@ def table_for(definition: TableDefinition, hidden: Collection[str], unknown: Col
     left_out |= dict.fromkeys(record.head, "it is the tag of its class")
     left_out |= dict.fromkeys(hidden, "it is private")
     columns = {name: each for name, each in _members_of(record, [record]).items() if name not in left_out}
+    spellings = Counter(map(str.lower, columns))
+    for name in [each for each in columns if spellings[each.lower()] > 1]:
+        left_out[name] = "another field has that name in another case, and SQL ignores case"
+        del columns[name]
     return CreateTable(definition.name, [(definition.name,)], columns, left_out, record.row_class.has_extras)
 
 
@@ -53,13 +58,15 @@ def merged(shapes: Sequence[Shape]) -> Shape | None:
                 return None
             members[name] = member
         choices = frozenset[str]().union(*(each.choices for each in shapes))
-        return Shape(shapes[0].kind, members, choices, frozenset[str]().union(*(each.decimals for each in shapes)))
+        decimals = frozenset[str]().union(*(each.decimals for each in shapes))
+        return Shape(shapes[0].kind, members, choices, decimals, any(each.has_numbers for each in shapes))
     if kinds & _NESTED:
         return None
     if kinds <= {Kind.INTEGER, Kind.FLOAT, Kind.DECIMAL}:
         return Shape(Kind.DECIMAL if Kind.DECIMAL in kinds else Kind.FLOAT)
     has_decimals = Kind.DECIMAL in kinds or any(each.decimals for each in shapes)
-    return Shape(Kind.ANY_SCALAR, decimals=frozenset([ITEM] if has_decimals else []))
+    has_numbers = bool(kinds & {Kind.INTEGER, Kind.FLOAT}) or any(each.has_numbers for each in shapes)
+    return Shape(Kind.ANY_SCALAR, decimals=frozenset([ITEM] if has_decimals else []), has_numbers=has_numbers)
 
 
 def _shape_of(form: Form, outer: list[Form]) -> Shape:
