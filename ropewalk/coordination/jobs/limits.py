@@ -92,6 +92,9 @@ RETRYING_REPORTED_S: Final = 300
 JOBS_KEPT_S: Final = 86_400
 """Default retention of an ended job: one day. Until then its key gives the same run. Dead letters stay."""
 
+KEEP_MAX_S: Final = 10 * 366 * 86_400
+"""The longest retention of an ended job or workflow run: ten years."""
+
 CANCELLATION_KEPT_S: Final = 86_400
 """How long a command's cancellation waits for the start of a job or run that it may have overtaken: one day."""
 

@@ -71,7 +71,7 @@ class RecordPreview(NamedTuple):
 class JobMachine(StoreMachine, ReportingMachine):
     """The queues and schedules of one service: see `core.machine.Machine` and `Resharding`."""
 
-    version: Final = 9
+    version: Final = 10
     """Version 2 isolates the jobs that may kill their workers, and reads the last two fields of `Enqueue`.
 
     Version 3 splits off queues. Version 4 keeps a cancellation for the start that it has overtaken.
@@ -83,6 +83,7 @@ class JobMachine(StoreMachine, ReportingMachine):
     Version 8 follows a queue's total limits, and the pause that a failed attempt names.
     It also takes values of up to `VALUE_BYTES_MAX`.
     Version 9 keeps a job's `receipts`, and its `successor`. It also stores `streams`, and forgets jobs on request.
+    Version 10 keeps a workflow's step, and the id of a forgotten job, for at most a day.
     """
 
     def __init__(self, name: str, store: OrderedStore, partition: int = 0) -> None:

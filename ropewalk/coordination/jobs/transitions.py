@@ -150,6 +150,7 @@ class Transitions:
         self._is_version_7 = version >= 7
         self._is_version_8 = version >= 8
         self._is_version_9 = version >= 9
+        self._is_version_10 = version >= 10
         self.record = 0, 0
         self._sees_all_leases = True
         self._leases_in_bulk = True
@@ -800,7 +801,8 @@ class Transitions:
             if job.receipts and state is JobState.FAILED:
                 ended = replace(ended, receipts=job.receipts)
             self.sent.append((Message(job.reply_to, _ENCODE(ended)), -job.number))
-        kept_ns = self._settings(job.queue).kept_ns
+        # Once its run is deleted, nothing could forget a step's job.
+        kept_ns = self._brief_retention_ns(job) if job.reply_to else self._settings(job.queue).kept_ns
         # The sender of a job with `reply_to` deals with its failure.
         if state is JobState.FAILED and not job.reply_to:
             self._queue(job.queue).failed += 1
@@ -815,6 +817,10 @@ class Transitions:
             self._forget(job)
             return
         self._save(job)
+
+    def _brief_retention_ns(self, job: Job) -> int:
+        kept_ns = self._settings(job.queue).kept_ns
+        return min(kept_ns, limits.JOBS_KEPT_S * _S) if self._is_version_10 else kept_ns
 
     def _cancel(self, job: Job, who: str, why: str) -> Refused | None:
         note = _note("Cancelled", who, why)
@@ -836,7 +842,7 @@ class Transitions:
     def _erase(self, job: Job) -> None:
         """Cancel a job, and delete it now, or once its worker has stopped."""
         if not job.reply_to:
-            until_ns = self._queue(job.queue).forgotten_until_ns = self._now_ns + self._settings(job.queue).kept_ns
+            until_ns = self._queue(job.queue).forgotten_until_ns = self._now_ns + self._brief_retention_ns(job)
             self._store.put(key := _forgotten_key(job.queue, job.id), _ENCODE((Issued(), until_ns)))
             self._set_timer(until_ns, _CANCELLATION, key)
         self._cancel(job, messages.A_COMMAND, "")

@@ -99,7 +99,7 @@ def next_run(
         writes[first_start_key(id_)] = journal[-1]
     key = _continued_key(id_, run.number)
     writes[key] = _continued(run, journal, key, now_ns)
-    expiry = At(now_ns + settings.kept_s * 10**9, Forget(key, now_ns))
+    expiry = At(now_ns + settings.kept_s_of(id_, run) * 10**9, Forget(key, now_ns))
     applied: Applied[Value] = Applied(run.entries + 1, writes, [expiry])
     if not uses_backlog:
         return applied

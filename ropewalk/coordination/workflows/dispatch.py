@@ -65,13 +65,23 @@ _PARKED: Final = msgspec.json.Decoder(Parked)
 class WorkflowSettings(msgspec.Struct, frozen=True, omit_defaults=True):
     """The machine's settings since version 2: the retention, and the places of the runs and of the job queue.
 
-    Since version 5, an app's journal `defers_timeouts`: see `overdue`.
+    Since version 5, an app's journal `defers_timeouts`: see `overdue`. Since version 15, `kept_s_by_workflow` has the
+    retentions that differ from `kept_s`.
     """
 
     kept_s: int
     own: PartitionId
     queue: PartitionId
     defers_timeouts: bool = False
+    kept_s_by_workflow: dict[str, int] = {}
+
+    def kept_s_of(self, id_: str, run: Run) -> int:
+        """Return a run's retention. A child has that of the run at the top, through which it can be forgotten."""
+        if not self.kept_s_by_workflow:
+            return self.kept_s
+        # A child's id begins with its parent's, and that of an app's run with its workflow's name.
+        workflow = re.split("[:~@]", id_, maxsplit=1)[0] if queued(run).parent else run.workflow
+        return self.kept_s_by_workflow.get(workflow, self.kept_s)
 
 
 @lru_cache(64)

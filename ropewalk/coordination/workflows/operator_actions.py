@@ -90,7 +90,7 @@ def operate(
             command.id, run, command.what, now_ns, value=value, why=command.why, who=command.who, changes=changes
         )
     if isinstance(settings, WorkflowSettings):
-        settings = settings_of(settings.kept_s)
+        settings = settings_of(settings.kept_s_of(command.id, run))
     # The journal has the settings because replicas compare their writes, but not their timers: a replica of 0.2.0,
     # which ignores the settings, stops at this record and does not save a state with another timer.
     added = with_entry(

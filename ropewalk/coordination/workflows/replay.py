@@ -111,6 +111,8 @@ class Workflow(msgspec.Struct, frozen=True):
     drops_unread: bool = False
     """True if a continuation makes incidents of the unread signals whose names are not queued."""
     compare_inputs: Comparison = lambda *_: False
+    kept_s: int = 0
+    """How long its ended runs are kept, or 0 for as long as the journal keeps any."""
 
     @property
     def __name__(self) -> str:

@@ -26,7 +26,7 @@ from ropewalk.coordination.workflows.messages import (
 )
 from ropewalk.coordination.workflows.state import What
 
-VERSION: Final = 14
+VERSION: Final = 15
 """The newest version of the rules."""
 
 FUNCTIONS_RUN_AS_JOBS: Final = 2
@@ -115,6 +115,9 @@ RUNS_ARE_RERUN: Final = 14
 
 RUNS_MAY_BE_FORGOTTEN: Final = 14
 """From this version, a cancellation that `forgets` its run deletes it: see `erasure`."""
+
+WORKFLOWS_HAVE_A_RETENTION: Final = 15
+"""From this version, the settings can have a retention for each workflow. Earlier leaders have written none."""
 
 
 def as_of(command: Command | Timer | Message, version: int) -> Command | Timer | Message:

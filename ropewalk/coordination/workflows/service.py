@@ -20,6 +20,7 @@ import msgspec
 
 from ropewalk.coordination.admin_routes import restricted
 from ropewalk.coordination.jobs import client as jobs
+from ropewalk.coordination.jobs.limits import KEEP_MAX_S
 from ropewalk.coordination.jobs.messages import Enqueue, LeasedJob
 from ropewalk.coordination.jobs.schedules import Schedule
 from ropewalk.coordination.jobs.service import DROPPED_QUEUES, with_jobs
@@ -102,8 +103,6 @@ _OVERDUE_POLL_S: Final = 30.0
 _INCIDENTS_PAUSE_S: Final = 10.0
 """The shortest time between two warnings about a partition's incidents."""
 
-_KEPT_MAX_S: Final = 10 * 366 * 86_400
-
 _WEIGHT: Final = 0.1
 """An activation's share of a worker's slot. It mostly waits, and must leave room for the jobs that it waits for."""
 
@@ -133,8 +132,8 @@ def with_workflows(
     refuse_apps("Use @app.workflow.", service)
     if WORKFLOWS.of(service):
         raise Rejected(f"{service.name} has workflows already. Give all functions to one `with_workflows`.")
-    if type(kept_s) is not int or not 0 <= kept_s <= _KEPT_MAX_S:
-        raise Rejected(f"Can't remember runs for {kept_s!r} s. Use 0 to {_KEPT_MAX_S}.")
+    if type(kept_s) is not int or not 0 <= kept_s <= KEEP_MAX_S:
+        raise Rejected(f"Can't remember runs for {kept_s!r} s. Use 0 to {KEEP_MAX_S}.")
     workflows: dict[str, Workflow] = {}
     for function in functions:
         workflow = workflow_of(function)
@@ -181,6 +180,8 @@ def journal_service(
 ) -> Service:
     """Return the companion that stores the runs of the service `name`."""
     own = PartitionId(f"{name}{SUFFIX}", partitions=partitions)
+    retentions = {key: each.kept_s for key, each in sorted(workflows.items()) if each.kept_s not in (0, kept_s)}
+    settings = WorkflowSettings(kept_s, own, PartitionId(f"{name}{jobs.SUFFIX}"), defers_timeouts, retentions)
     service = Service.keyed(
         own.service,
         commands=Command,
@@ -197,7 +198,7 @@ def journal_service(
         version=VERSION,
         on_disk=True,
         exact=True,
-        settings=encode_value(WorkflowSettings(kept_s, own, PartitionId(f"{name}{jobs.SUFFIX}"), defers_timeouts)),
+        settings=encode_value(settings),
         partitions=partitions,
         vet=partial(_vet, workflows),
     )

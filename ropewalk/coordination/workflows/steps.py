@@ -168,7 +168,8 @@ def apply_note(
     if fetched:
         writes = {**fetched, **writes}
     if is_told:
-        writes, told = published(state, id_, writes, kept_s=command.kept_s if settings is None else settings.kept_s)
+        kept_s = command.kept_s if settings is None else settings.kept_s_of(id_, run)
+        writes, told = published(state, id_, writes, kept_s=kept_s)
         effects += told
     return Applied(run.entries + 1, writes, effects)
 

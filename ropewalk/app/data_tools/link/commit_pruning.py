@@ -21,7 +21,6 @@ from ropewalk.coordination.jobs.client import read
 from ropewalk.coordination.jobs.messages import GetJob, JobState, JobView
 from ropewalk.coordination.workflows.client import SUFFIX
 from ropewalk.coordination.workflows.messages import GetJournal, JournalPage
-from ropewalk.coordination.workflows.state import State
 from ropewalk.errors import RopewalkError, sentence
 from ropewalk.host.tasks import open_tasks
 from ropewalk.http.companions import ask_as, companion_of
@@ -32,7 +31,6 @@ LOG = logging.getLogger("ropewalk")
 _EVERY_S: Final = 300.0
 _LAG_MAX_S: Final = 30.0
 _PAGE_ROWS: Final = 100
-_ENDED: Final = (State.COMPLETED, State.COMPENSATED, State.ABANDONED)
 _PAST_ALL_ENTRIES: Final = 2**62
 
 _DUE: Final = """
@@ -94,7 +92,8 @@ async def _can_run_continue(node: Node, id_: str, incarnation: int) -> bool:
         return True
     journal = companion_of(node, SUFFIX, made_by="with_workflows")
     run = await ask_as(journal, GetJournal(id_, after=_PAST_ALL_ENTRIES), JournalPage | None)
-    return run is not None and run.state not in _ENDED and _may_be_same(incarnation, run.incarnation)
+    # An operator can retry an ended run for as long as it is kept.
+    return run is not None and _may_be_same(incarnation, run.incarnation)
 
 
 def _may_be_same(stored: int, current: int | None) -> bool:

@@ -248,6 +248,21 @@ def test_rows_go_30_days_after_their_work_can_no_longer_be_retried(sql, monkeypa
         app.cancel(key="dead")
         work.using(key="dead").enqueue("dead")
 
+    @app.command
+    def forget(key: str) -> None:
+        order.forget(key)
+
+    def delete_run(key):
+        def is_gone():
+            try:
+                order.run_with_key(key).result_sync()
+            except Refuse:
+                return True
+            return False
+
+        forget.call_sync(key)
+        until_sync(is_gone)
+
     def rows_after(days):
         sql(f"UPDATE {COMMITS} SET check_at = check_at - interval '{days} days'")
         until_sync(lambda: not sql(f"SELECT 1 FROM {COMMITS} WHERE check_at <= now()"), every_s=0.02)
@@ -258,6 +273,7 @@ def test_rows_go_30_days_after_their_work_can_no_longer_be_retried(sql, monkeypa
             waiting = function.using(key=note).start_sync(note)
         for function in work, order:
             function.using(key="done").call_sync("done")
+        delete_run("done")
         for count in 9, 10:
             replace.call_sync()
             until_sync(lambda count: len(sales(sql)) == count, count)
@@ -269,6 +285,9 @@ def test_rows_go_30_days_after_their_work_can_no_longer_be_retried(sql, monkeypa
         assert rows_after(31) == kept
         waiting.answer_sync("end", True)
         waiting.result_sync()
+        # While it is kept, an operator can retry it from a step.
+        assert rows_after(2) == rows_after(400) == kept
+        delete_run("waits")
         assert rows_after(2) == rows_after(29) == kept
         assert rows_after(2) == [each for each in kept if each != "order:waits"]
 
