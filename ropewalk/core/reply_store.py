@@ -34,7 +34,7 @@ _COMMAND_BYTES: Final = 8
 _REPLY_START: Final = _NUMBER_BYTES + _COMMAND_BYTES
 """A stored value is its bucket's number, the beginning of its command's checksum, and the reply."""
 
-_PURGED: Final = b"\0"
+PURGED: Final = b"\0"
 """The marker that is stored after the bucket's number in place of a purged reply."""
 
 
@@ -183,7 +183,7 @@ class ReplyStore:
         self._purged_below, self.store.redact = below, self._redacted if below else None
 
     def _redacted(self, stored: bytes) -> bytes:
-        return stored[:_NUMBER_BYTES] + _PURGED if stored and stored < self._purged_below else stored
+        return stored[:_NUMBER_BYTES] + PURGED if stored and stored < self._purged_below else stored
 
     def save(self) -> Saved:
         """Return a snapshot. It has no parts if only earlier releases have written the log."""
@@ -253,7 +253,7 @@ def entry_for(command: bytes, reply: bytes) -> bytes:
 
 def is_purged(entry: bytes) -> bool:
     """Return True if an entry has lost its command's checksum and its reply."""
-    return entry == _PURGED
+    return entry == PURGED
 
 
 def reply_in(entry: bytes, command: bytes) -> Reply:

@@ -40,6 +40,9 @@ MID_DEPLOY: Final = "has another definition of it. Finish the deploy on all node
 LEASE_PARAMETER: Final = "job-lease"
 """The query parameter with the `lease` of a `LeasedCall`. No argument can have this name."""
 
+RUN_PARAMETER: Final = "job-run"
+"""The query parameter in which a worker names a command's run, as JSON: see `transactions.step_replies`."""
+
 LINK_STEP: Final = "ropewalk.link"
 
 

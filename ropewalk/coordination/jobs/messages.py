@@ -587,6 +587,12 @@ class NextPriority(msgspec.Struct, frozen=True, tag="job_priority"):
     queues: Sequence[str]
 
 
+class FindUnfinishedJobs(msgspec.Struct, frozen=True, tag="job_unfinished"):
+    """Get the ids and incarnations of those of these jobs that a partition has, and that are not done."""
+
+    ids: list[str]
+
+
 class GetSplit(msgspec.Struct, frozen=True, tag="split_get"):
     """Get the `SplitState`."""
 
@@ -698,7 +704,10 @@ Command = (
     | DropStream
 )
 ByIds = Extend | CancelJobs | RemoveJobs | RetryJobs
-Query = GetJob | GetItems | ListJobs | ListQueues | ListSchedules | HasReadyJobs | NextPriority | GetSplit
+Query = (
+    GetJob | GetItems | ListJobs | ListQueues | ListSchedules | HasReadyJobs | NextPriority | GetSplit
+    | FindUnfinishedJobs
+)  # fmt: skip
 Reply = Enqueued | Polled | Changed | Refused | Moved
 
 

@@ -52,6 +52,9 @@ def answer(
         case messages.GetJob(id_):
             job = job_with_id(store, id_)
             return None if job is None or job.queue in split.moved else _view(catalog, job)
+        case messages.FindUnfinishedJobs(ids):
+            jobs = filter(None, (job_with_id(store, each) for each in ids))
+            return [(each.id, each.incarnation) for each in jobs if each.state is not JobState.DONE]
         case messages.GetItems():
             return streams.page(store, query)
         case messages.ListJobs():

@@ -450,6 +450,12 @@ class ListUnended(msgspec.Struct, frozen=True, tag="workflow_unended", gc=False)
     """List the ids of one partition's runs that have not ended and are not stuck, for release 0.2.0."""
 
 
+class FindUnfinishedRuns(msgspec.Struct, frozen=True, tag="workflow_unfinished", gc=False):
+    """Get the ids and incarnations of those of these runs that a partition has, and that have not completed."""
+
+    ids: list[str]
+
+
 class Summary(msgspec.Struct, frozen=True, tag=True, gc=False):
     """The summary of a run. `why` is the reason it is being undone, `stuck` the reason it can't continue.
 
@@ -588,7 +594,7 @@ Timer = TimeOver | Forget | Wake | ExpireUnclaimed | ReportOvertaken | ForgetInc
 Message = JobEnded | StartChild | ChildEnded | StreamBegun
 Query = (
     GetRun | GetSummary | GetJournal | GetJournals | ListRuns | ListNewest | ListUnended | ListOverdue | ListIncidents
-    | ListRepeatedStarts
+    | ListRepeatedStarts | FindUnfinishedRuns
 )  # fmt: skip
 Reply = Summary | Refused | int
 """The reply to a workflow command. `Note` gets an entry number, and `Lead` a term number."""

@@ -12,6 +12,7 @@ import msgspec
 from ropewalk.coordination.workflows import backlog, continuation, dispatch, incidents, overdue, repeated_starts
 from ropewalk.coordination.workflows.limits import JOURNAL_PAGE_BYTES, JOURNAL_PAGE_MAX, RUNS_PAGE_MAX, UNENDED_MAX
 from ropewalk.coordination.workflows.messages import (
+    FindUnfinishedRuns,
     GetJournal,
     GetJournals,
     GetRun,
@@ -84,6 +85,9 @@ def answer(state: Mapping[str, Value], query: Query) -> object:
             return overdue.listed(state)
         case ListRepeatedStarts():
             return repeated_starts.listed(state)
+        case FindUnfinishedRuns(ids):
+            runs = [(id_, dispatch.queued(run)) for id_ in ids if (run := run_in(state, id_)) is not None]
+            return [(id_, run.incarnation) for id_, run in runs if run.state is not State.COMPLETED]
         case ListUnended():
             return listed_ids(state, [State.RUNNING, State.PAUSED, State.COMPENSATING], "", UNENDED_MAX)
 

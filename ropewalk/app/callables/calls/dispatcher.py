@@ -22,6 +22,7 @@ from ropewalk.app.callables.calls.functions import Command, Function, Options
 from ropewalk.app.callables.calls.rerouting import Rerouter, reader_for_retry
 from ropewalk.app.database.key_placement.routing import BATCH_KEY
 from ropewalk.app.database.messages import CALLS, KEY_REUSED, QUERY_CALLS, REROUTE, STAMPED_CALLS, Call, encode_query
+from ropewalk.app.database.transactions.step_replies import run_in, with_run
 from ropewalk.core.earlier_ids import EarlierId, rekeyed
 from ropewalk.core.logged_callers import attributed
 from ropewalk.core.machine import Request
@@ -109,7 +110,9 @@ async def send(
 
 
 def request_for(call: Call, options: Options, request_id: bytes, earlier: EarlierId | None) -> Request:
-    """Return the request for a command, with its caller."""
+    """Return the request for a command, with its caller and its run."""
+    if options.run is not None:
+        call = with_run(call, options.run, request_id)
     return rekeyed(attributed(Request(request_id, msgspec.msgpack.encode(call)), options.caller), earlier)
 
 
@@ -159,8 +162,8 @@ async def _resend(
     ends_s: float,
     priority: Priority,
 ) -> tuple[PartitionHandle, Answers]:
-    call: Call = STAMPED_CALLS.decode(request.command)
-    call = call if call.stamp else CALLS.decode(request.command)
+    sent = STAMPED_CALLS.decode(request.command)
+    call = sent if sent.stamp or run_in(sent.seed) else CALLS.decode(request.command)
     call = _with_key(command := commands[call.name], call)
     request = msgspec.structs.replace(request, command=msgspec.msgpack.encode(call))
 

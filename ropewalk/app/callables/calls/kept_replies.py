@@ -1,15 +1,15 @@
 """The replies to the commands that a job or step calls under `this_step().key`, kept as that work's receipts.
 
-A partition forgets a key after a day, but a dead letter or a stuck run can be retried at any time. So a later attempt
-gets such a reply from its receipts, and doesn't send the command again.
+A later attempt gets such a reply from its receipts, and doesn't send the command again. An app that runs with the
+job's own also stores the reply itself (`transactions.step_replies`), which covers an attempt that dies.
 
 Promise:    a command that has answered an attempt takes effect once, however late its job or step is retried.
-Not given:  that after the partition has forgotten the key, if the attempt got no reply, or its process died.
+Not given:  that for a remote app that has forgotten the key, if the attempt got no reply, or its process died.
 Checked by: tests/app/node/effects/test_late_retries.py
 """
 
 from collections.abc import Iterator
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
@@ -18,9 +18,13 @@ from ropewalk.app.callables.calls.contracts import is_migrated_step
 from ropewalk.app.callables.calls.results import ResultCodec
 from ropewalk.app.database.evolution.chain import Unconvertible
 from ropewalk.app.database.messages import KEY_REUSED, RESULT, RESULT_OUTDATED, Call, LeasedCall, value_in
+from ropewalk.app.database.transactions.step_replies import Run
 from ropewalk.coordination.jobs.receipts import Receipts
 from ropewalk.core import json_layouts
 from ropewalk.core.codec import checksum
+
+if TYPE_CHECKING:
+    from ropewalk.coordination.workflows.flow import StepIdentity
 
 
 class _Receipt(msgspec.Struct, frozen=True, array_like=True):
@@ -41,6 +45,7 @@ class KeptReply(NamedTuple):
     call: Call
     arguments: Arguments
     results: ResultCodec
+    run: Run | None
 
     def keep(self, reply: bytes, token: str = "") -> tuple[bytes, str]:
         """Store a reply, and return it. A refusal has had no effect, so its command may run again."""
@@ -68,3 +73,8 @@ class KeptReply(NamedTuple):
         json, layout = self.arguments.repeatable(self.call.arguments), self.arguments.layout
         yield checksum(json if self.arguments.is_canonical(json) else json_layouts.canonical(json, layout))
         yield from map(checksum, json_layouts.spellings(json, layout))
+
+
+def run_of(app: str, step: "StepIdentity | None") -> Run | None:
+    """Return the job or run of an app that a step belongs to."""
+    return None if step is None else Run(app, step.run, step.incarnation, is_workflow=bool(step.step))

@@ -57,13 +57,25 @@ class MigratedAttempt:
             return call
         if not getattr(function._backend(), "is_remote", False):
             return _marked(function, call)
-        return with_lease(call, self._claim._replace(key=key)) if function.code is self._code else call
+        if function.code is not self._code:
+            # That server doesn't have the lease, but a receipt can answer the call.
+            return LeasedCall(call.name, call.arguments, call.partition_key)
+        return with_lease(call, self._claim._replace(key=key))
 
 
 def has_missed_migration(stamp: bytes, code: AppCode, names: Collection[str]) -> bool:
     """Return True if a job's or run's arguments are from before a migration of one of these classes or functions."""
     number = decoded(stamp).app.number if stamp else 0
     return any(each.number > number for each in code.chain.concerning(set(names)))
+
+
+def may_be_migrated(function: Function[Any, Any], code: AppCode, stamp: bytes) -> bool:
+    """Return True if a migration may have changed a function's arguments since work of `code` got its stamp."""
+    if not function.code.chain.number:
+        return False
+    # The stamp says nothing about another app's migrations, so any of them may be newer.
+    own_stamp = stamp if function.code is code else b""
+    return has_missed_migration(own_stamp, function.code, function.arguments.declared.names)
 
 
 def with_lease(call: Call, claim: KeyClaim) -> LeasedCall:

@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 
 from ropewalk.app.callables.calls.functions import Backend, Command, Options
+from ropewalk.app.callables.calls.kept_replies import run_of
 from ropewalk.app.callables.jobs import (
     COMMAND_STEPS,
     CommandStep,
@@ -19,6 +20,7 @@ from ropewalk.app.database.evolution.chain import Unconvertible
 from ropewalk.app.database.evolution.conversion import TIMER
 from ropewalk.app.database.messages import Call, SeededCall
 from ropewalk.app.errors import Refuse
+from ropewalk.app.node.once_in.identities import identity_of
 from ropewalk.coordination.jobs.messages import RELEASE_BYTES, Declined, LeasedJob, Stamped
 
 
@@ -31,12 +33,12 @@ async def run_command(code: Registry, backend: Backend, leased: LeasedJob) -> St
 def command_call(code: Registry, leased: LeasedJob) -> tuple[Command[Any, Any], Call, Options]:
     """Return the call that a schedule's or a step's job makes, with options under which it takes effect once."""
     if leased.queue == COMMAND_STEPS.name:
-        return *_step_call(code, leased), scheduled_options(leased)
+        return *_step_call(code, leased), _options_of(code, leased)
     command = code.commands[leased.queue]
     call = command.stored_call(leased.arguments)
     if not command.is_internal:
         call = SeededCall(call.name, call.arguments, call.partition_key, leased.id.encode())
-    return command, call, scheduled_options(leased)
+    return command, call, _options_of(code, leased)
 
 
 def _step_call(code: Registry, leased: LeasedJob) -> tuple[Command[Any, Any], Call]:
@@ -70,6 +72,6 @@ def _outdated_step(command: str, reason: str) -> Declined:
     return Declined(f"A step's stored arguments no longer fit. {advice} {reason}")
 
 
-def scheduled_options(leased: LeasedJob) -> Options:
+def _options_of(code: Registry, leased: LeasedJob) -> Options:
     """Return the options under which the command of a schedule's or a step's job takes effect once."""
-    return Options(key=f"schedule\0{leased.id}")
+    return Options(key=f"schedule\0{leased.id}", run=run_of(code.name, identity_of(leased)))

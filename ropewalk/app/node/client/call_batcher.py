@@ -301,7 +301,10 @@ class CallBatcher(msgspec.Struct, dict=True):
 
     async def _exchange(self, calls: Sequence[RemoteCall], leader: Destination, sent_to: list[str]) -> CallOutcomes:
         first, stamps = calls[0], _header_of({each.call.name: each.stamp for each in calls})
-        members = [BatchedCall(each.call.name, msgspec.Raw(each.call.arguments), each.key) for each in calls]
+        members = [
+            BatchedCall(each.call.name, msgspec.Raw(each.call.arguments), each.key, each.options.run)
+            for each in calls
+        ]
         headers = {**self.headers, PRIORITY: first.options.priority.name.lower(), STAMP: stamps}
         if self.leaders.asks_for_workers:
             headers.setdefault("Connection", WORKER)

@@ -12,7 +12,7 @@ import msgspec
 from ropewalk.app.callables.calls.functions import Function, Options
 from ropewalk.app.callables.jobs import RESULT_WAIT_S, AnswerCall, QueuedFunction, ResultCall
 from ropewalk.app.callables.streams import APPEND_PATH, AppendCall
-from ropewalk.app.database.messages import LEASE_PARAMETER, RESULT, LeasedCall
+from ropewalk.app.database.messages import LEASE_PARAMETER, RESULT, RUN_PARAMETER, LeasedCall
 from ropewalk.app.database.transactions.queue import EPOCH, nanoseconds
 from ropewalk.app.node.client.call_batcher import RemoteCall
 from ropewalk.app.node.serving.routes import path_of
@@ -40,6 +40,8 @@ def request_of(work: RemoteCall, headers: Mapping[str, str]) -> HttpRequest:
     headers = {**headers, PRIORITY: options.priority.name.lower()}
     if work.changes:
         query = {LEASE_PARAMETER: call.lease} if type(call) is LeasedCall else {}
+        if options.run is not None:
+            query[RUN_PARAMETER] = msgspec.json.encode(options.run).decode()
         return HttpRequest("POST", path, query, call.arguments, work.key, headers)
     if isinstance(call, AnswerCall):
         path += "/answer"

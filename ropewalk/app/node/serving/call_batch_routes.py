@@ -26,6 +26,7 @@ from ropewalk.app.callables.calls.dispatcher import partition_for, read_reroutin
 from ropewalk.app.callables.calls.functions import Function
 from ropewalk.app.callables.registry import Registry
 from ropewalk.app.database.messages import KEY_REUSED, Call, encode_query, value_in
+from ropewalk.app.database.transactions.step_replies import Run, with_run
 from ropewalk.app.errors import Refuse
 from ropewalk.app.node.serving.routes import path_of, problem_of
 from ropewalk.core.earlier_ids import EarlierId, rekeyed
@@ -82,12 +83,16 @@ _STRAGGLER_S: Final = 0.25
 _UNCOUNTED_BYTES: Final = UNCOUNTED_BYTES // CALLS_MAX
 
 
-class BatchedCall(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
-    """A call in a batch. A command's `key` is the value that its Idempotency-Key header would have."""
+class BatchedCall(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, gc=False):
+    """A call in a batch. A command's `key` is the value that its Idempotency-Key header would have.
+
+    Only workers send a `run`.
+    """
 
     name: str
     arguments: msgspec.Raw
     key: str = ""
+    run: Run | None = None
 
 
 class CallOutcome(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
@@ -229,7 +234,9 @@ class _CallBatch:
         requests: list[Request] = []
         commands = {}
         for place, call, request_id in accepted:
-            request = attributed(Request(request_id, msgspec.msgpack.encode(call)), caller)
+            run = self._calls[place].run if self._caller is None or self._caller.is_worker else None
+            sent = call if run is None else with_run(call, run, request_id)
+            request = attributed(Request(request_id, msgspec.msgpack.encode(sent)), caller)
             if caller is not None and caller.only:
                 request = rekeyed(request, self._earlier_id(place))
             command = commands[call.name] = self._routes[call.name][0]

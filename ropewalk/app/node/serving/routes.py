@@ -26,7 +26,16 @@ from ropewalk.app.callables.calls.functions import Command, Function, Options
 from ropewalk.app.callables.calls.watchers import Updates
 from ropewalk.app.callables.jobs import QueuedFunction
 from ropewalk.app.callables.registry import Registry
-from ropewalk.app.database.messages import KEY_REUSED, LEASE_PARAMETER, RESULT, Call, encode_query, value_in
+from ropewalk.app.database.messages import (
+    KEY_REUSED,
+    LEASE_PARAMETER,
+    RESULT,
+    RUN_PARAMETER,
+    Call,
+    encode_query,
+    value_in,
+)
+from ropewalk.app.database.transactions.step_replies import Run
 from ropewalk.app.errors import Refuse
 from ropewalk.app.node.live.event_stream import EVENT_STREAM, stream_response, until_revoked, wants_stream
 from ropewalk.app.node.local_backend import EmbeddedBackend
@@ -38,11 +47,12 @@ from ropewalk.app.node.serving.schemas import (
     result_member,
 )
 from ropewalk.app.node.serving.url_arguments import ALL_AS_JSON, arguments_in_url, check_not_in_url
+from ropewalk.core.callers import Caller
 from ropewalk.core.machine import NO_ID
 from ropewalk.errors import RopewalkError
 from ropewalk.http.authorization import verified_caller
 from ropewalk.http.openapi import JsonSchema
-from ropewalk.http.problems import REFUSAL, Problem, problem_response
+from ropewalk.http.problems import REFUSAL, Problem, bad_request, problem_response
 from ropewalk.http.protocol.direct_commands import CommandHandler, QueryHandler
 from ropewalk.http.requests import EARLIER_ID, body_of, deadline_s_of, key_of, level_of, priority_of, request_id_of
 from ropewalk.http.responses import whole_response
@@ -142,7 +152,7 @@ def _operation(code: Registry, function: Function[Any, Any]) -> Operation:
         body, deadline_s = await body_of(http), deadline_s_of(http)
         caller = verified_caller(http)
         if is_command:
-            options = Options(priority=priority_of(http), caller=caller)
+            options = Options(priority=priority_of(http), caller=caller, run=_run_in_url(http, caller))
         else:
             options = Options(level=level_of(http), caller=caller)
         request_id = request_id_of(http, names_owner=function.names_owner) if is_command else NO_ID
@@ -202,6 +212,15 @@ def _operation(code: Registry, function: Function[Any, Any]) -> Operation:
         needs=function.needs,
         owner=dict.fromkeys(function.owner, IN_HANDLER),
     )
+
+
+def _run_in_url(http: Request, caller: Caller | None) -> Run | None:
+    if not http.scope["query_string"] or not (caller is None or caller.is_worker):
+        return None
+    try:
+        return msgspec.json.decode(http.query_params.get(RUN_PARAMETER, "null"), type=Run | None)
+    except msgspec.DecodeError as error:
+        raise bad_request(f"Invalid {RUN_PARAMETER}: {error}") from error
 
 
 def _result_in(reply: bytes | None, _request_id: bytes = NO_ID) -> bytes:

@@ -23,6 +23,7 @@ from ropewalk.app.database.evolution.stamps import Stamp, packed
 from ropewalk.app.database.rows.origins import all_rows
 from ropewalk.app.database.store.read_sets import join_reads, split_reads
 from ropewalk.app.database.store.schema import Schema
+from ropewalk.app.database.transactions.step_replies import run_in
 from ropewalk.app.errors import Refuse
 from ropewalk.app.state_machine.deploys.overlaps import Overlap
 from ropewalk.errors import NotAccepted, described
@@ -56,7 +57,7 @@ class AppForwarding:
         with suppress(msgspec.DecodeError, UnicodeError):
             call = messages.STAMPED_CALLS.decode(encoded)
             # A schedule's retry is recognized by its seed too, unless it has a stamp. Nobody reads its result.
-            if call.name in self._code.commands and not call.seed:
+            if call.name in self._code.commands and (not call.seed or run_in(call.seed)):
                 return ForwardedAppCall(self._code.commands[call.name], call, self)
         return None
 

@@ -43,7 +43,7 @@ from ropewalk.app.database.rows.unknown_fields import UnknownMember
 from ropewalk.app.database.store.overlay import Overlay
 from ropewalk.app.database.store.schema import KEY_EPOCH, ORIGIN, QUEUE, SCHEMA, SPLIT_PLAN, Schema, prefix_of
 from ropewalk.app.database.store.version_store import VersionStore
-from ropewalk.app.database.transactions import key_epochs, queue, retry_permits
+from ropewalk.app.database.transactions import key_epochs, queue, retry_permits, step_replies
 from ropewalk.app.database.transactions.deletions import CASCADE
 from ropewalk.app.database.transactions.expiry import EXPIRE, table_of_timer
 from ropewalk.app.database.transactions.history import record_versions
@@ -64,10 +64,12 @@ from ropewalk.app.state_machine.state import AppState, OwnResults
 from ropewalk.core import json_layouts
 from ropewalk.core.callers import Caller
 from ropewalk.core.chain import Position
+from ropewalk.core.codec import checksum
 from ropewalk.core.earlier_ids import AMBIGUOUS
 from ropewalk.core.lsm.sstable import DamagedFile
 from ropewalk.core.machine import NO_ID, Event, Failure, Message, Step
 from ropewalk.core.proposal import Waiter, WaitingEvaluation, reply_to_retry
+from ropewalk.core.reply_store import entry_for
 from ropewalk.errors import Bug, described
 from ropewalk.host.watchdog import Interrupted, Watch, WatchSeries
 from ropewalk.observability.function_meters import BOUNDS_S, FunctionMeter
@@ -433,6 +435,12 @@ class AppEvaluation:
         if self.size >= 4 * RECORD_RESULT_BYTES or (self._ran_s >= self.timeout_s and replies):
             replies.append(messages.later("The earlier commands of this request have filled its record."))
             return None
+        run = None
+        if call.seed and request_id != NO_ID and name in commands:
+            run, call = self._without_run(call)
+            if run is not None and (entry := step_replies.stored_entry(self.store, request_id, run)):
+                self.reply(self.repeated(command, reply_to_retry(self, command, caller, entry)))
+                return None
         if name in commands and request_id != NO_ID and (commands[name].is_internal or not call.seed):
             seed = request_id
             # Only a schedule or a step sends an internal command, and neither uses an id twice.
@@ -447,6 +455,10 @@ class AppEvaluation:
                 reply += self._reply_marks[call.name]
             if call.name in self.function_meters:
                 self.function_meters[call.name].returned += 1
+            if run is not None:
+                key, row = step_replies.row_of(request_id, run, entry_for(checksum(self.canonical(command)), reply))
+                self.store.writes[key] = row
+                self.size += len(row)
         except MustWait as waiting:
             return waiting.waiter
         except AnsweredElsewhere as answered:
@@ -471,6 +483,14 @@ class AppEvaluation:
             return None
         self.reply(reply)
         return reply
+
+    def _without_run(self, call: messages.StampedCall) -> tuple[step_replies.Run | None, messages.StampedCall]:
+        """Return the job or run that has sent a call with a seed, if any, and the call as it is to run."""
+        if (run := step_replies.run_in(call.seed)) is not None:
+            return run, msgspec.structs.replace(call, seed=b"")
+        if self.code.commands[call.name].is_scheduled:
+            return step_replies.Run(self.place.service, call.seed.decode()), call
+        return None, call
 
     def _reroutes(self, call: Call) -> bool:
         return (self._holds_batches and call.partition_key == BATCH_KEY) or self._leader.reroutes(call, self.time_ns)

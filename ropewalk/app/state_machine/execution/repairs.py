@@ -31,6 +31,7 @@ from ropewalk.app.database.transactions.inbox import INBOX, dispatch
 from ropewalk.app.database.transactions.link_gate import SET_GATE, set_gate
 from ropewalk.app.database.transactions.references import cascade
 from ropewalk.app.database.transactions.registered_readers import REGISTER_READER, register_reader
+from ropewalk.app.database.transactions.step_replies import SWEEP_REPLIES, sweep_replies
 from ropewalk.app.database.transactions.timer_hold import RESUME_TIMERS, resume_timers
 from ropewalk.app.database.transactions.transaction import Transaction, refuse_moving
 from ropewalk.app.errors import Refuse
@@ -208,6 +209,7 @@ BUILT_IN: Final = {
     REPORT_MIRROR: BuiltInCommand(store_report, "the report of a mirror"),
     REGISTER_READER: BuiltInCommand(register_reader, "the registration of a reader"),
     RESUME_TIMERS: BuiltInCommand(resume_timers, "the resumption of timers"),
+    SWEEP_REPLIES: BuiltInCommand(sweep_replies, "the sweep of replies"),
     SET_GATE: BuiltInCommand(set_gate, "the link"),
     BEGIN_SPLIT: BuiltInCommand(begin_split, "a split"),
     CANCEL_SPLIT: BuiltInCommand(cancel_split, "the cancellation of a split"),

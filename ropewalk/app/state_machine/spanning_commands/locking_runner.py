@@ -42,6 +42,7 @@ from ropewalk.app.database.transactions.deletions import CASCADE
 from ropewalk.app.database.transactions.expiry import EXPIRE
 from ropewalk.app.database.transactions.history import change_of, history_too_large
 from ropewalk.app.database.transactions.link_gate import SET_GATE
+from ropewalk.app.database.transactions.step_replies import SWEEP_REPLIES
 from ropewalk.app.database.transactions.timer_hold import RESUME_TIMERS
 from ropewalk.app.database.transactions.transaction import Deferred, Transaction
 from ropewalk.app.errors import Refuse
@@ -301,7 +302,7 @@ class LockingRunner:
                 command.name = call.name
                 raise self._must_wait(command, held)
         if command is None:
-            if call.name in (ERASE_DELETED, BEGIN_SPLIT, CANCEL_SPLIT, RESUME_TIMERS, SET_GATE):
+            if call.name in (ERASE_DELETED, BEGIN_SPLIT, CANCEL_SPLIT, RESUME_TIMERS, SET_GATE, SWEEP_REPLIES):
                 return self._local.run(call, cause, caller)
             attempt = self._attempt(call, caller, None, task)
             if coordinator.is_unhindered(attempt.view, attempt.transaction.store.writes) and (
