@@ -280,3 +280,32 @@ def test_two_services_of_one_name_are_refused() -> None:
 def test_workers_with_no_access_do_not_take_open_data_for_secured(tmp_path: Path) -> None:
     with running("serve", SERVICE, "--engine", f"sqlite:{tmp_path}", "--workers", "2", "--no-access") as served:
         assert "secured" not in httpx.get(f"{served.url}/health").text
+
+
+@pytest.mark.parametrize("package", ["", "site_package"])
+def test_the_default_folder_is_not_created_while_the_one_beside_the_module_has_the_data(
+    tmp_path: Path, package: str
+) -> None:
+    def start(folder: Path, temporary: Path = tmp_path) -> str:
+        reference = f"{package}.shop:COUNTERS".lstrip(".")
+        command = [sys.executable, "-m", "ropewalk", "serve", reference, "--port", "0"]
+        environment = os.environ | {"PYTHONPATH": f"{site}:{ROOT}", "TMPDIR": str(temporary)}
+        folder.mkdir(exist_ok=True)
+        with subprocess.Popen(
+            command, cwd=folder, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+        ) as serving:
+            assert serving.stdout is not None
+            said = next((each for each in serving.stdout if "data is in" in each or "would start" in each), "")
+            serving.kill()
+        return said
+
+    site, elsewhere = tmp_path / "site", tmp_path / "elsewhere"
+    (site / package).mkdir(parents=True)
+    (site / package / "shop.py").write_text("from tests.runtime.test_handles import COUNTERS\n")
+    assert start(site) == f"The new data is in {site}/counters-data.\n"
+    assert f"it has data in {site}/counters-data" in start(elsewhere)
+    assert not [*elsewhere.iterdir()]
+    if not package:
+        assert "new data" in start(tmp_path / "test", temporary=tmp_path / "test")
+        (elsewhere / "counters-data").mkdir()
+        assert "new data" in start(elsewhere)

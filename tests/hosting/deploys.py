@@ -423,9 +423,9 @@ async def _check_restores(deploys):
     from_archive = deploys.new_database()
     engine = f"{from_archive}?ephemeral=on&folder={quote(str(platform.folder / 'restore'))}"
     assert await platform.run(deploys.current, "restore", str(platform.archive), "--engine", engine) == 0
-    assert await platform.run(deploys.current, "resume", "--engine", engine) == 0
     platform.archive = None
     for url in from_dump, from_archive:
+        assert await platform.run(deploys.current, "resume", "--engine", engine.replace(from_archive, url)) == 0
         platform.database_url = url
         instances = await deploys.start(deploys.current, count=1)
         await _check_books(deploys)

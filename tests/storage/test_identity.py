@@ -7,22 +7,28 @@ import sys
 from contextlib import AsyncExitStack
 
 import pytest
+from msgspec.structs import replace
 
 from ropewalk import open_engine, open_node
-from ropewalk.advice.measurement.postgresql import installed
-from ropewalk.errors import Damaged
+from ropewalk.errors import Damaged, Rejected
 from ropewalk.host.file_origin import FileOrigin
+from ropewalk.startup.nodes import prepare_node
+from ropewalk.startup.options import resolve_options
 from ropewalk.storage.local.identity import DataIdentity, FolderRegister, Hold, ServiceRecord, identify, read_record
 from tests.requirements import require_namespaces, skip_as_impossible
 from tests.runtime.test_handles import COUNTERS, Add
 from tests.storage.nats.conftest import one_server  # noqa: F401
-from tests.storage.postgresql.conftest import database, running_server  # noqa: F401
+from tests.storage.postgresql.conftest import database  # noqa: F401
 from tests.storage.test_checkpoint_archive import cluster  # noqa: F401
 
 SAMPLE = (
     b'{"services":{"shop":{"identity":{"id":"0123456789abcdef","branch":"fedcba9876543210"},'
     b'"hold":{"cause":"restored","since_ns":7,"takes_writes":true},"claims":["00000000000000aa"],'
     b'"archived_to":"s3://backups/shop"}},"origin":{"inode":1,"changed_ns":2,"created_ns":3}}'
+)
+SAMPLE_WITH_STAMP = (
+    b'{"services":{"shop":{"identity":{"id":"0123456789abcdef","branch":""},"stamp":9,'
+    b'"hold":{"cause":"copied","since_ns":7,"evidence":"It is older.","is_resume_requested":true}}}}'
 )
 
 
@@ -52,6 +58,9 @@ def test_the_stored_sample_is_read(tmp_path):
         "shop": ServiceRecord(identity, hold, claims=("00000000000000aa",), archived_to="s3://backups/shop")
     }
     assert record.origin == FileOrigin(1, 2, 3)
+    (tmp_path / "identity.json").write_bytes(SAMPLE_WITH_STAMP)
+    shop = asyncio.run(read_record(FolderRegister(tmp_path))).services["shop"]
+    assert (shop.stamp, shop.hold) == (9, Hold("copied", 7, evidence="It is older.", is_resume_requested=True))
     (tmp_path / "identity.json").write_bytes(SAMPLE[:50])
     with pytest.raises(Damaged, match=r"delete identity\.json"):
         started(tmp_path)
@@ -77,17 +86,17 @@ def test_nodes_that_start_together_agree_and_a_new_node_learns_the_identity(clus
     asyncio.run(scenario())
 
 
-def test_an_upgrade_of_postgresql_by_a_dump_into_a_new_server_causes_no_hold(tmp_path):
-    async def start(server, name):
-        async with open_node(COUNTERS, open_engine(server.url(tmp_path / name))) as node:
-            return node.cluster.identities, node.cluster.hold.is_held
+def test_a_renamed_app_is_refused_in_its_folder_and_a_new_one_starts_in_its_own(cluster):  # noqa: F811
+    async def start(name, node):
+        opener = await prepare_node([name], engine := cluster.engine(node), resolve_options({}))
+        async with opener.open([replace(COUNTERS, name=name)], engine) as nodes:
+            await nodes[name].call(Add("a", 1))
 
-    with running_server() as old, running_server() as new:
-        identities, _ = asyncio.run(start(old, "old"))
-        source, target = (each.url(tmp_path).partition("?")[0] for each in (old, new))
-        dump = subprocess.check_output([installed() / "pg_dump", "-Fc", source])
-        subprocess.run([installed() / "pg_restore", "-d", target], input=dump, check=True)
-        assert asyncio.run(start(new, "new")) == (identities, False)
+    for _ in range(2):
+        asyncio.run(start("shop", "a"))
+    with pytest.raises(Rejected, match="has the data of shop, and store would start empty"):
+        asyncio.run(start("store", "a"))
+    asyncio.run(start("store", "b"))
 
 
 def test_a_renamed_or_linked_folder_with_new_permissions_is_the_same(tmp_path):

@@ -429,6 +429,8 @@ async def _report_until(
         say(b"\n".join(map(msgspec.json.encode, started)))
     else:
         _announce(started, url, data=partial(_data, known, is_in_memory=is_in_memory))
+        if known is not None and not known and not (folder := cast(Path, folder_of(place.engine))).is_absolute():
+            say(f"The new data is in {folder.absolute()}.")
     await stopped.wait()
     if not as_json:
         say(

@@ -94,6 +94,12 @@ class Rewound(msgspec.Struct, frozen=True):
     partitions: Sequence[Ahead]
 
 
+class Resume(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """End the hold. With `force`, do so even if the original still writes to the same archive, which ends that."""
+
+    force: bool = False
+
+
 class Resumed(msgspec.Struct, frozen=True):
     """Whether the data was held. Its background work now runs."""
 
@@ -133,8 +139,8 @@ async def _rewind(node: Node, body: Rewind, _: CallOptions) -> Rewound:
     return Rewound(await rewind(node.cluster, dry_run=body.dry_run))
 
 
-async def _resume(node: Node, _: NoFields, __: CallOptions) -> Resumed:
-    return Resumed(await node.cluster.hold.resume())
+async def _resume(node: Node, body: Resume, _: CallOptions) -> Resumed:
+    return Resumed(await node.cluster.hold.resume(force=body.force))
 
 
 async def _verify(node: Node, _: NoFields, __: CallOptions) -> Replicas:

@@ -8,7 +8,8 @@ The process that leads the first partition writes. It takes a cut twice a second
 The other processes ask it how far it is, and all hold their logs from there.
 
 Promise:    no failure of the archive stops a running node, or the restart of one whose archive has worked.
-            Only a `replacement` does. Held data writes nothing to the archive.
+            Only a `replacement` does, or `outdated_data` that had started in an outage. Held
+            data writes no step to the archive.
 Checked by: tests/runtime/archive/test_archive.py, tests/cli/test_archive.py, tests/soak/archives.py
 """
 
@@ -33,7 +34,8 @@ from ropewalk.observability.metrics import REGISTRY
 from ropewalk.runtime.archive import limits
 from ropewalk.runtime.archive.layout import IDENTITY, BaseId, Moment, moment_of
 from ropewalk.runtime.archive.log_hold import ArchiveHold
-from ropewalk.runtime.archive.other_writers import OtherWriters, replacement_warning
+from ropewalk.runtime.archive.other_writers import OtherWriters, has_writer, replacement_warning
+from ropewalk.runtime.archive.outdated_data import Stamper, hold_if_outdated
 from ropewalk.runtime.archive.probes import check_deletion, try_operations
 from ropewalk.runtime.archive.pruning import prune
 from ropewalk.runtime.archive.replacement import (
@@ -103,6 +105,9 @@ class Archiver:
         self.hold = ArchiveHold()
         self.has_worked = False
         """True if this archive is known to have had the node's data."""
+        self.accepts_loss = False
+        """True if data that is older than the archive starts all the same."""
+        self._is_compared = False
         self._is_noted = False
         self._services: Collection[str] = ()
         self._folder: Path | None = None
@@ -126,13 +131,34 @@ class Archiver:
                 self._check_has_worked(error)
 
     async def check_start(self, engine: Engine) -> None:
-        """Raise Rejected before a node opens, if the archive has disowned its data, or fails and has never had it."""
+        """Raise Rejected before a node opens, if the archive has disowned its data, or fails and has never had it.
+
+        Hold the data if it is older than the archive.
+        """
         records = await self._read_records(engine)
+        self._is_compared = False
         if self._failure is not None:
             self._check_has_worked(self._failure)
-        elif not any(each.hold or each.is_resuming for each in records):
+        elif not any(each.hold for each in records):
             async with self._starting():
-                await self.check_not_replaced(engine)
+                if not any(each.is_resuming for each in records):
+                    await self.check_not_replaced(engine)
+                await self._compare(engine)
+
+    async def check_not_outdated(self, engine: Engine) -> None:
+        """Raise Replaced before the first upload, if a start in an outage has let outdated data run."""
+        if not (self._is_compared or self.hold.archived) and (evidence := await self._compare(engine)):
+            raise Replaced(f"This data is a copy, and its next start is held. {evidence}")
+
+    async def _compare(self, engine: Engine) -> str:
+        """Hold the data if it is older than the archive, and return the evidence."""
+        register, evidence = register_of(engine), ""
+        if register is not None and (store := await ArchiveStore.open(self.bucket, self.data_key)) is not None:
+            is_shared = hasattr(engine, "switchboard")
+            record = await hold_if_outdated(register, store, is_shared=is_shared, accepts_loss=self.accepts_loss)
+            evidence = next((each.hold.evidence for each in record.of(self._services) if each.hold), "")
+        self._is_compared = not evidence
+        return evidence
 
     async def _read_records(self, engine: Engine) -> list[ServiceRecord]:
         register = register_of(engine)
@@ -208,7 +234,7 @@ class Archiver:
         await self._read_records(engine)
         archiving, node = Archiving(self, nodes, engine, on_replaced), next(iter(nodes.values()))
         hold = node.cluster.hold
-        hold.mark_archive = archiving.take_over
+        hold.mark_archive, hold.ask_original = archiving.take_over, archiving.ask_original
         with suppress(TimeoutError):
             async with asyncio.timeout(limits.ARCHIVE_WAIT_MAX_S):
                 await hold.advance()
@@ -246,6 +272,7 @@ class Archiving:
         self._writer: TimelineWriter | None = None
         self._origins: dict[str, str] = {}
         self._owners = {name: each.id for name, each in self._node.cluster.identities.items() if name in nodes}
+        self._stamper = Stamper(register_of(engine), [*self._node.cluster.identities])
         self._identity = b""
         self._pending: list[tuple[float, Moment]] = []
         """The cuts that are not archived yet, each with the loop's time before it was taken."""
@@ -324,6 +351,13 @@ class Archiving:
         if identity != store.identity:
             await store.bucket.put(IDENTITY, self._identity, replaces=True)
         return store
+
+    async def ask_original(self) -> bool:
+        """Return True if another deployment still writes to the archive. Raises Rejected if that has other data."""
+        if (store := await ArchiveStore.open(self._settings.bucket, self._settings.data_key)) is None:
+            return False
+        _check_owner(store, await self._read_origins(), self._owners)
+        return await has_writer(store)
 
     async def take_over(self, claim: str) -> None:
         """Make the archive disown all data without a claim. Raises Rejected if it has other data."""
@@ -460,8 +494,9 @@ class Archiving:
         await self._check_not_replaced()
         store = await self.open_store()
         now = await self._take_cut()
+        was_archived = bool(self._settings.hold.archived)
         self._writer = writer = await TimelineWriter.open(
-            self._node, store, now, keep_ns=self._settings.keep_ns, was_archived=bool(self._settings.hold.archived)
+            self._node, store, now, self._stamper, keep_ns=self._settings.keep_ns, was_archived=was_archived
         )
         try:
             is_start = not self._settings.hold.archived
@@ -479,6 +514,7 @@ class Archiving:
     async def _check_not_replaced(self) -> None:
         try:
             await self._settings.check_not_replaced(self._engine)
+            await self._settings.check_not_outdated(self._engine)
         except Replaced as error:
             self._on_replaced(error)
             raise
@@ -531,7 +567,7 @@ class Archiving:
             with suppress(NotAccepted, OutcomeUnknown, BucketUnusable):
                 await self._check_not_replaced()
             with suppress(RopewalkError):
-                if await others.poll(self._now_s()):
+                if await others.is_asked() or await others.poll(self._now_s()):
                     await self._take_cut(is_needed=True)
             warning = (
                 f"Another deployment writes to the archive, in timeline {min(others.active, default=0)}. This one "

@@ -2,6 +2,7 @@
 
     ropewalk-archive.json                      `Identity`, in the clear
     ropewalk-replaced.json                     the mark of `ropewalk resume`, in the clear: see `replacement`
+    ropewalk-question                          random bytes, while `ropewalk resume` asks: see `other_writers`
     ropewalk-probe-RANDOM                      a test of the bucket, deleted at once
     timelines/T/steps/SHARD/N                  `Step`: the records since step N - 1, and the cuts among them
     timelines/T/bases/TIME-N                   `Base`: a checkpoint of all partitions, continued by step N
@@ -34,6 +35,7 @@ from ropewalk.storage.transfer.backup_format import Head
 FORMAT: Final = 1
 IDENTITY: Final = "ropewalk-archive.json"
 REPLACED: Final = "ropewalk-replaced.json"
+QUESTION: Final = "ropewalk-question"
 PROBE: Final = "ropewalk-probe-"
 CHUNK_BYTES: Final = 4 * 1_048_576
 SHARD_STEPS: Final = 1_000
@@ -101,7 +103,7 @@ class Step(msgspec.Struct, frozen=True):
     """The records up to the cut in `head`, the `earlier` cuts among them, and new blobs by address.
 
     `cause` says why the timeline began: a key of `timeline_writer.CAUSES`. `uncertain_ns` is that of the
-    head's `Moment`. 0.7.0 neither writes nor reads it.
+    head's `Moment`. 0.7.0 neither writes nor reads it. 0.10.0 wrote no `stamp`: see `outdated_data`.
     """
 
     head: Head
@@ -112,6 +114,7 @@ class Step(msgspec.Struct, frozen=True):
     blobs: Mapping[str, File] = {}
     has_blob_store: bool = False
     uncertain_ns: int = 0
+    stamp: int = 0
 
 
 class Base(msgspec.Struct, frozen=True):

@@ -28,3 +28,6 @@ ARCHIVE_STALLED_S: Final = 60
 
 ARCHIVE_WATCH_S: Final = 2
 """How often the writer looks whether another deployment writes to the same archive."""
+
+ARCHIVE_ANSWER_S: Final = 5
+"""How long `ropewalk resume` waits for a sign of the original in the archive."""

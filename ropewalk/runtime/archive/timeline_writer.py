@@ -26,6 +26,7 @@ from ropewalk.runtime.archive.layout import (
     format_time,
     moment_of,
 )
+from ropewalk.runtime.archive.outdated_data import Stamper
 from ropewalk.runtime.archive.store import ArchiveStore, Timeline, compute
 from ropewalk.runtime.backups.backup import (
     Backup,
@@ -72,7 +73,8 @@ class TimelineWriter:
     _keys = b""
     """The API keys that a step of this writer has stored last."""
 
-    def __init__(self, node: Node, timeline: Timeline, number: int, last: Step) -> None:
+    def __init__(self, node: Node, timeline: Timeline, number: int, last: Step, stamper: Stamper) -> None:
+        self._stamper = stamper
         self._node, self.timeline, self.number, self.last = node, timeline, number, last
         self.base: Base | None = None
         self.listing_s = 0.0
@@ -83,7 +85,14 @@ class TimelineWriter:
 
     @classmethod
     async def open(
-        cls, node: Node, store: ArchiveStore, now: Moment, *, keep_ns: int, was_archived: bool = False
+        cls,
+        node: Node,
+        store: ArchiveStore,
+        now: Moment,
+        stamper: Stamper,
+        *,
+        keep_ns: int,
+        was_archived: bool = False,
     ) -> Self:
         """Continue the newest timeline that has this node's history, or begin one at the moment `now`.
 
@@ -99,7 +108,7 @@ class TimelineWriter:
                     causes.append("clock")
                     continue
                 async with open_step(node, positions_of(last.head)):
-                    writer = cls(node, timeline, number, replace(last, keep_ns=keep_ns))
+                    writer = cls(node, timeline, number, replace(last, keep_ns=keep_ns), stamper)
                 if keep_ns < last.keep_ns:
                     # This may be a restored copy, which must not prune the history of its original.
                     causes.append("retention")
@@ -117,7 +126,7 @@ class TimelineWriter:
         here = {log: (at.position, at.checksum) for log, at in now.cut.items()}
         async with open_step(node, here, through=now.cut) as empty:
             first = Step(replace(empty.head, time_ns=now.time_ns), causes[0] if causes else "new", keep_ns)
-        writer = cls(node, timeline, -1, first)
+        writer = cls(node, timeline, -1, first, stamper)
         await writer._commit(first)
         await writer._load_base()
         if causes:
@@ -173,6 +182,7 @@ class TimelineWriter:
         return self._keys
 
     async def _commit(self, step: Step) -> None:
+        step = replace(step, stamp=await self._stamper.stamp(step.head.time_ns))
         if not await self.timeline.store.write(
             self.timeline.step_name(self.number + 1), msgspec.msgpack.encode(step)
         ):

@@ -386,7 +386,7 @@ class _Process:
         # A copy that was given production's URL by mistake must not hold production at its next start.
         if hold.is_copy and not any(await self.cluster.notes(_RUNS_TOPIC, b"")):
             await hold.store_copy()
-        for finding in hold.findings():
+        for finding in () if hold.is_requested else hold.findings():
             LOG.warning("%s", finding.text)
 
     async def run(self, service: Service) -> "Node":

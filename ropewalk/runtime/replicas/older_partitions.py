@@ -29,9 +29,9 @@ from ropewalk.runtime.service.extensions import MAY_BEGIN_EMPTY
 from ropewalk.runtime.service.service import Service
 from ropewalk.storage.local.identity import DataRecord, IdentityRegister, update_record
 from ropewalk.storage.local.roster import replica_folder
-from ropewalk.storage.local.sqlite import partitions_in
+from ropewalk.storage.local.sqlite import SqliteEngine, partitions_in
 from ropewalk.storage.local.start_stamps import lost_services, missed_starts, older_among
-from ropewalk.storage.ports.engine import InspectableEngine
+from ropewalk.storage.ports.engine import Engine, InspectableEngine
 from ropewalk.storage.ports.log import Log
 from ropewalk.storage.ports.read_levels import STRONG
 
@@ -75,11 +75,22 @@ def _irreplaceable(service: Service) -> list[str]:
     return [each.name for each in service.together() if each is service or not MAY_BEGIN_EMPTY.of(each)]
 
 
-def check_names(folder: Path, services: Sequence[Service]) -> None:
-    """Raise Rejected if a folder has data, but none of these services: one of them may have been renamed."""
-    stored = {name for name, _ in partitions_in(folder)}
+async def check_names(engine: Engine, services: Sequence[Service]) -> None:
+    """Raise Rejected if a node's folder has data, but none of these services: one of them may have been renamed."""
     served = {each.name for service in services for each in service.together()}
-    if stored and stored.isdisjoint(served) and lost_services(folder).isdisjoint(served):
+    folder: Path | None = getattr(engine, "folder", None)
+    if isinstance(engine, SqliteEngine):
+        stored = {name for name, _ in partitions_in(engine.folder)}
+        if not lost_services(engine.folder).isdisjoint(served):
+            return
+    elif isinstance(engine, InspectableEngine) and folder is not None:
+        stored = {each.parts[-3] for each in folder.glob(f"*/[0-9]*/{_WRITTEN}")}
+        # Other nodes may have all replicas of these services.
+        if stored.isdisjoint(served) and stored and any([await engine.has_records(name, 0) for name in served]):
+            return
+    else:
+        return
+    if stored and stored.isdisjoint(served):
         raise Rejected(
             f"{folder} has the data of {', '.join(sorted(stored))}, and {services[0].name} would start empty beside "
             "it. If you have renamed it, restore its name, since the data is stored under that. For a new app or "
@@ -194,7 +205,12 @@ def _refuse_older(log: str, evidence: str) -> None:
     _refuse(problem, "start anyway, although new messages between them will be lost or stuck")
 
 
+def accepts_loss() -> bool:
+    """Return True if the operator lets this process start on data that has lost writes."""
+    return os.environ.get(_ACCEPT) == "1"
+
+
 def _refuse(problem: str, alternative: str) -> None:
-    if os.environ.get(_ACCEPT) != "1":
+    if not accepts_loss():
         raise Damaged(f"{problem} Restore all data from one backup. To {alternative}, set {_ACCEPT}=1.")
     LOG.warning("%s Starting, since %s is set.", problem, _ACCEPT)

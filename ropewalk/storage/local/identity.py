@@ -2,7 +2,7 @@
 
     engine        where the `DataRecord` is, as JSON
     SQLite        identity.json. The empty file origin.txt is never written, and so shows whether it was copied
-    PostgreSQL    the row of ropewalk.records with log 0
+    PostgreSQL    a row of ropewalk.records: see `ropewalk.storage.postgresql.identity`
     NATS          the subject rw.needs.identity
 
 The identity is random. Names of hosts, paths and the identifiers of databases and streams play no part, since they
@@ -10,10 +10,11 @@ change with a new container, a mount or an upgrade of the engine.
 
 Promise:    data that starts where it ran before keeps its identity, and gets no hold. Neither does data that has no
             record yet.
-Not given:  noticing a clone of a whole disk or database.
+Not given:  noticing a physical clone of a disk or database. Its archive does that: see `archive.outdated_data`.
 Checked by: tests/storage/test_identity.py
 """
 
+import asyncio
 import fcntl
 import os
 from collections.abc import Callable, Collection, Mapping
@@ -42,11 +43,17 @@ class DataIdentity(msgspec.Struct, frozen=True):
 
 
 class Hold(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The reason why data does no background work. With `takes_writes`, it accepts writes that its archive lacks."""
+    """The reason why data does no background work. With `takes_writes`, it accepts writes that its archive lacks.
+
+    `evidence` says how a copy was noticed. `is_resume_requested` is set by `ropewalk resume`, until a node has asked
+    whether the original still runs.
+    """
 
     cause: Literal["restored", "copied"]
     since_ns: int
     takes_writes: bool = False
+    evidence: str = ""
+    is_resume_requested: bool = False
 
 
 class ServiceRecord(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -54,7 +61,8 @@ class ServiceRecord(msgspec.Struct, frozen=True, omit_defaults=True):
 
     `is_resuming` is set when the hold ends, until a node has marked the archive and released the timers. `claims` are
     the ids of the archive's marks that admit this data. `archived_to` is the archive that has had it. On a shared
-    engine, `positions` has each partition's position when a node last started it.
+    engine, `positions` has each partition's position when a node last started it. `stamp` is that of the last
+    step which this data has begun to upload to an archive.
     """
 
     identity: DataIdentity
@@ -63,6 +71,7 @@ class ServiceRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     claims: tuple[str, ...] = ()
     archived_to: str = ""
     positions: Mapping[int, int] = {}
+    stamp: int = 0
 
     def held(self, hold: Hold) -> "ServiceRecord":
         """Return the record of a copy of this data."""
@@ -133,6 +142,10 @@ class FolderRegister:
             return self._read()
 
     async def swap(self, old: bytes, new: bytes) -> bool:
+        # A node with an archive writes twice a second, and must not wait for the disk in its event loop.
+        return await asyncio.to_thread(self._swap, old, new)
+
+    def _swap(self, old: bytes, new: bytes) -> bool:
         file = self._folder / RECORD_FILE
         with usable(self._folder), (self._folder / _LOCK_FILE).open("ab") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
@@ -197,11 +210,23 @@ async def identify(register: IdentityRegister, names: Collection[str]) -> DataRe
         return record
 
 
-async def resume_all(register: IdentityRegister) -> bool:
-    """End the hold of all services, also in a copied folder that has never started. Return whether there was one."""
+async def resume_all(register: IdentityRegister, *, force: bool = False) -> bool:
+    """Resume all services, also in a copied folder that has never started. Return whether any was held.
+
+    Without `force`, that is a request, which a node grants unless the original still writes to its archive.
+    """
     record = await update_record(register, lambda stored: located(stored, register))
-    await update_record(register, lambda stored: resumed(stored, stored.services))
+    await update_record(register, lambda stored: (resumed if force else requested)(stored, stored.services))
     return any(each.hold for each in record.services.values())
+
+
+def requested(record: DataRecord, names: Collection[str], *, is_requested: bool = True) -> DataRecord:
+    """Return a record in which the named services have a request to end their hold, or no longer have it."""
+
+    def request(each: ServiceRecord) -> ServiceRecord:
+        return replace(each, hold=replace(each.hold, is_resume_requested=is_requested)) if each.hold else each
+
+    return record.changing(names, request)
 
 
 def resumed(record: DataRecord, names: Collection[str]) -> DataRecord:
@@ -221,8 +246,14 @@ def located(record: DataRecord, register: IdentityRegister) -> DataRecord:
         return record
     origin = register.origin()
     if record.origin is not None and not record.origin.is_same_file(origin):
-        record = record.changing(record.services, lambda each: each.held(each.hold or Hold("copied", now_ns())))
+        record = copied(record, Hold("copied", now_ns()))
     return replace(record, origin=origin)
+
+
+def copied(record: DataRecord, hold: Hold) -> DataRecord:
+    """Return the record of a copy of all services. One that was held keeps its reason, but no request to resume."""
+    record = requested(record, record.services, is_requested=False)
+    return record.changing(record.services, lambda each: each.held(each.hold or hold))
 
 
 def _decoded(stored: bytes) -> DataRecord:

@@ -8,7 +8,7 @@ Checked by: tests/storage/postgresql/
 import asyncio
 import logging
 from collections import defaultdict
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping
+from collections.abc import AsyncIterator, Callable, Collection, Mapping
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
 from functools import partial
 from pathlib import Path
@@ -26,6 +26,7 @@ from ropewalk.storage.ports.snapshots import StoredSnapshots
 from ropewalk.storage.postgresql import chunk_store, log, members, rpc
 from ropewalk.storage.postgresql.chunk_store import PostgresqlChunkStore
 from ropewalk.storage.postgresql.connections import CONNECTIONS_MAX, Connection, Connections, answered
+from ropewalk.storage.postgresql.identity import PostgresqlRegister
 from ropewalk.storage.postgresql.instances import open_instance
 from ropewalk.storage.postgresql.log import PostgresqlLog, number_of
 from ropewalk.storage.postgresql.losses import LossWatch
@@ -51,13 +52,6 @@ INSERT INTO ropewalk.home_regions SELECT 0, '' WHERE NOT EXISTS (SELECT FROM rop
 _HOMES: Final = "SELECT version, document FROM ropewalk.home_regions"
 _SET_HOMES: Final = (
     "UPDATE ropewalk.home_regions SET version = version + 1, document = %b WHERE version = %s RETURNING 1"
-)
-
-# No log has the number 0. A table of its own would need the right to create tables at an upgrade.
-_IDENTITY: Final = "SELECT payload FROM ropewalk.records WHERE log = 0 AND position = 0"
-_FIRST_IDENTITY: Final = "INSERT INTO ropewalk.records VALUES (0, 0, %b) ON CONFLICT DO NOTHING RETURNING 1"
-_SWAP_IDENTITY: Final = (
-    "UPDATE ropewalk.records SET payload = %b WHERE log = 0 AND position = 0 AND payload = %b RETURNING 1"
 )
 
 _FOUND: Final = "SELECT to_regnamespace(%s) IS NOT NULL" + 4 * ", to_regclass(%s) IS NOT NULL"
@@ -101,7 +95,7 @@ class PostgresqlEngine:
         self.heartbeat_listeners = self._session.heartbeat_listeners
         self.heartbeat_listeners.append(self._nodes.reachability.note_heartbeat)
         self.losses = LossWatch()
-        self.identity_register = _PostgresqlRegister(self._connections, self._start)
+        self.identity_register = PostgresqlRegister(self._connections, self._start)
         self._parameters = parameters
         self._starting = asyncio.Lock()
         self._is_started = False
@@ -270,6 +264,7 @@ class PostgresqlEngine:
             await self._lease.entered(connection, session)
         await self._nodes.entered(connection, session, notifications)
         self.losses.is_check_due.set()
+        await self.identity_register.follow_switchover(self.losses.are_logs_whole)
 
     async def _create(self, connection: Connection) -> None:
         schema = self._connections.schema
@@ -287,23 +282,6 @@ class PostgresqlEngine:
             await connection.execute(self._connections.in_schema(_ONE_AT_A_TIME + members.ROSTER_TABLE))
         if self.is_ephemeral and not has_instances:
             await connection.execute(self._connections.in_schema(_ONE_AT_A_TIME + members.INSTANCES_TABLE))
-
-
-class _PostgresqlRegister:
-    """The `IdentityRegister` of a namespace."""
-
-    def __init__(self, connections: Connections, start: Callable[[], Awaitable[None]]) -> None:
-        self._connections, self._start = connections, start
-
-    async def read(self) -> bytes:
-        await self._start()
-        rows = await self._connections.run(_IDENTITY)
-        return bytes(rows[0][0]) if rows else b""
-
-    async def swap(self, old: bytes, new: bytes) -> bool:
-        await self._start()
-        statement, given = (_SWAP_IDENTITY, (new, old)) if old else (_FIRST_IDENTITY, (new,))
-        return bool(await self._connections.run(statement, given, writes=True))
 
 
 def open_postgresql(url: str) -> PostgresqlEngine:

@@ -26,6 +26,12 @@ class LossWatch:
         self._evidence.setdefault(log, evidence)
         self.is_check_due.set()
 
+    async def are_logs_whole(self) -> bool:
+        """Return True if this process has opened logs, and none has lost a record. Raises Damaged at a new loss."""
+        for check in list(self.checks.values()):
+            await check()
+        return bool(self.checks) and not self._evidence
+
     async def wait(self) -> list[str]:
         """Wait until a log has lost records, and return the evidence for each that has."""
         while not self._evidence:

@@ -58,7 +58,7 @@ class Bucket:
 
     async def delete(self, names):
         for name in names:
-            del self.objects[name]
+            self.objects.pop(name, None)
 
     async def keeps_deleted(self, _):
         return False
