@@ -44,7 +44,6 @@ LIMITS = [
     (r"running jobs \| ([\d,]+)", jobs.RUNNING_MAX),
     (r"run (?:has at most )?([\d,]+) steps", workflows.STEPS_MAX),
     (r"run can have ([\d,]+) unread signals", workflows.SIGNALS_MAX),
-    (r"up to (\d+) incidents", workflows.INCIDENTS_MAX),
     (r"deleted (\d+) days after the key's last run", workflows.HISTORY_KEPT_S / DAY_S),
     (r"at most ([\d,]+) sagas", sagas.SAGAS_MAX),
     (r"has (\d+) waiting messages", webhooks.WAITING_MAX),

@@ -1,9 +1,11 @@
 """Steps that are plain functions, and steps in loops without keys."""
 
 import asyncio
+import math
 import threading
 import time
 from contextlib import suppress
+from datetime import timedelta
 from decimal import Decimal
 from functools import partial
 
@@ -144,9 +146,33 @@ async def same_key(flow):
         await flow.do(step_key, key=0)
 
 
-async def two_tasks(flow):
-    await flow.do(step_key)
-    await asyncio.gather(flow.do(step_key))
+async def random_order(flow):
+    for each in asyncio.as_completed({flow.do(step_key) for _ in range(2)}):
+        await each
+
+
+async def after_giving_up_in_a_task(flow):
+    await asyncio.gather(flow.do(down, tries=1), return_exceptions=True)
+    await asyncio.gather(flow.do(down, tries=1))
+
+
+async def right_after_a_cancellation(flow):
+    task = asyncio.create_task(flow.do(down))
+    await flow.sleep(1)
+    task.cancel()
+    await flow.do(down)
+
+
+def delete(bucket: str, key: str = "", *, tries: int = 1) -> str:
+    return f"{bucket}/{key}"
+
+
+async def swallowed_key(flow):
+    await flow.do(delete, "photos", key="7.jpg")
+
+
+async def swallowed_tries(flow):
+    await flow.do(delete, "photos", "7.jpg", tries=3)
 
 
 async def same_wait(flow):
@@ -180,7 +206,11 @@ async def generator(flow):
     ("body", "cause"),
     [
         (same_key, "two steps named"),
-        (two_tasks, "two steps named"),
+        (random_order, "Pass it a list"),
+        (after_giving_up_in_a_task, "down may have taken effect"),
+        (right_after_a_cancellation, "down may have taken effect"),
+        (swallowed_key, "the parameter `key` of delete would get its default"),
+        (swallowed_tries, "the parameter `tries` of delete would get its default"),
         (two_lambdas, "two steps named"),
         (same_wait, "its own name"),
         (after_giving_up, "down may have taken effect"),
@@ -192,6 +222,121 @@ def test_an_ambiguous_step_makes_the_run_stuck(body, cause):
     app, order, _ = app_with(body)
     with app.test(), pytest.raises((WorkflowUsageError, AppUsageError, Failed), match=cause):
         order.call_sync()
+
+
+def result_of(body):
+    """Return the result of a run that is replayed in every minute."""
+    app, order, _ = app_with(body)
+    with app.test() as test:
+        run = order.start_sync()
+        for _ in range(5):
+            test.advance(minutes=1)
+            test.restart()
+        return run.result_sync()
+
+
+def test_an_option_is_no_argument_if_a_positional_one_fills_that_parameter():
+    assert result_of(lambda flow: flow.do(delete, "photos", "7.jpg", key="first")) == "photos/7.jpg"
+
+
+def test_a_deadline_that_has_passed_ends_a_sleep_or_wait_at_once():
+    async def body(flow):
+        return [await flow.sleep(-math.inf), await flow.wait("go", timeout_s=timedelta(hours=-2))]
+
+    assert result_of(body) == [None, None]
+
+
+def mail(to: str) -> str:
+    if to in ("ben", "di"):
+        raise ConnectionError
+    return to
+
+
+def mailing(*names):
+    async def body(flow):
+        sent = []
+        for name in names:
+            with suppress(Rejected):
+                sent.append(await flow.do(mail, name, tries=1))
+        return sent
+
+    return body
+
+
+def test_a_loop_goes_on_after_a_failed_item_but_does_not_repeat_one():
+    assert result_of(mailing("ada", "ben", "di", "ada")) == ["ada", "ada"]
+    with pytest.raises(WorkflowUsageError, match="Step mail may have taken effect"):
+        result_of(mailing("ben", "di", "ben"))
+
+
+def test_a_fallback_may_have_the_name_and_the_arguments_of_the_failed_step():
+    class Backup:
+        @staticmethod
+        def mail(to: str) -> str:
+            return f"{to} by post"
+
+    async def body(flow):
+        with suppress(Rejected):
+            return await flow.do(mail, "ben", tries=1)
+        return await flow.do(Backup.mail, "ben")
+
+    assert result_of(body) == "ben by post"
+
+
+def key_for(item: object) -> str:
+    return step_key()
+
+
+def branches(*minutes):
+    async def body(flow):
+        async def branch(item):
+            await flow.sleep(60 * minutes[item])
+            return [await flow.do(key_for, item), *await asyncio.gather(flow.do(key_for, item))]
+
+        return await asyncio.gather(*map(branch, range(len(minutes))))
+
+    return body
+
+
+def test_parallel_steps_are_named_by_their_tasks_whichever_comes_first():
+    keys = result_of(branches(1, 2))
+    assert [[each.partition("-")[0] for each in branch] for branch in keys] == [
+        ["key_for#task1", "key_for#task1.1"],
+        ["key_for#task2", "key_for#task2.1"],
+    ]
+    assert result_of(branches(2, 1)) == keys
+
+
+def test_the_key_of_a_parallel_step_does_not_pass_to_another_item():
+    def keys_for(*items):
+        return result_of(lambda flow: asyncio.gather(*(flow.do(key_for, each) for each in items)))
+
+    assert len({*keys_for("a", "a", "a")}) == 3
+    assert {*keys_for("a", "b", "c")} & {*keys_for("a", "c", "b")} == {"key_for"}
+
+
+def test_the_undo_of_a_parallel_step_knows_its_key():
+    undone = []
+
+    def undo(item: object) -> None:
+        undone.append((this_step().undoes, this_step().result))
+
+    async def body(flow):
+        await asyncio.gather(*(flow.do(key_for, each, undo=undo) for each in "ab"))
+        raise Refuse("no")
+
+    with pytest.raises(Refuse):
+        result_of(body)
+    assert [undoes == f"order:7/{key}" for undoes, key in undone] == [True, True]
+
+
+def test_as_completed_starts_a_list_in_its_order():
+    async def body(flow):
+        keys = [await each for each in asyncio.as_completed([flow.do(key_for, item) for item in range(20)])]
+        await flow.sleep(120)
+        return sorted(keys)
+
+    assert result_of(body) == result_of(body)
 
 
 def test_a_cancelled_run_rejects_the_repeat_of_a_step_that_was_failing():

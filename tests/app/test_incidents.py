@@ -7,7 +7,6 @@ import pytest
 
 from ropewalk import App, Flow, Refuse, this_step
 from ropewalk.coordination.workflows import client, incidents
-from ropewalk.coordination.workflows.limits import INCIDENTS_MAX
 from ropewalk.errors import Rejected
 from ropewalk.http.builtin_routes.dead_letter_routes import RetryAside, retry_aside
 from ropewalk.storage.local.memory import MemoryEngine
@@ -103,11 +102,15 @@ def test_each_unread_answer_is_kept_until_it_is_discarded(story, values, caplog)
         assert test._due_times_ns() == []
 
 
-def test_a_run_keeps_only_its_first_incidents():
+@pytest.mark.parametrize(("version", "count"), [(14, 100), (15, 250)])
+def test_a_run_keeps_all_its_incidents_in_order_and_earlier_logs_the_first(monkeypatch, version, count):
+    monkeypatch.setattr("ropewalk.coordination.workflows.service.VERSION", version)
     with app.test() as test:
-        act.call_sync(["start", *(f"paid={each}" for each in range(INCIDENTS_MAX + 5))])
+        act.call_sync(["start", *(f"paid={each}" for each in range(251))])
         test.advance()
-        assert [each.value for each in kept(test)] == list(range(1, INCIDENTS_MAX + 1))
+        assert [each.value for each in kept(test)] == list(range(1, count + 1))
+        discard_incidents(test, "checkout:7")
+        assert kept(test) == []
 
 
 @pytest.mark.anyio

@@ -5,7 +5,6 @@ A node's warning only counts incidents, so the command reads their list.
 Checked by: tests/cli/test_status_check.py
 """
 
-from collections import Counter
 from collections.abc import Collection, Sequence
 from typing import Final
 
@@ -28,17 +27,11 @@ def ignored_steps(ignored: Sequence[str]) -> set[str]:
 def are_only_refusals(url: str, log: str, steps: Collection[str]) -> bool:
     """Return True if all incidents of the service with this workflow log are refusals of these steps."""
     # Imported here, so that a plain `status` starts quickly.
-    from ropewalk.coordination.workflows.limits import INCIDENTS_MAX
     from ropewalk.coordination.workflows.messages import function_of
 
     service = log.rpartition("/")[0].removesuffix("-workflows")
-    counts = Counter[str]()
     with open_command_client(url_of_app(url, service)) as client:
         for incident in client.items("/workflow-incidents", json_with(id=str, kind=str, step=str)):
-            counts[incident["id"]] += 1
-            # Further incidents of this run are only counted, and may be of any kind.
-            if counts[incident["id"]] >= INCIDENTS_MAX:
-                return False
             if incident["kind"] != _KIND or function_of(incident["step"]) not in steps:
                 return False
     return True

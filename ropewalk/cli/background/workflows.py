@@ -40,6 +40,7 @@ from ropewalk.cli_toolkit.run_commands import Runs, Summary, text_of, value_of
 from ropewalk.cli_toolkit.tables import moment, print_rows, print_table
 from ropewalk.cli_toolkit.terminal import say
 from ropewalk.console.masking import is_hidden, masked, masked_text
+from ropewalk.coordination.workflows.limits import DISCARDS_MAX
 from ropewalk.coordination.workflows.messages import JournalPage, Listed, ListedIncident, View, function_of, stored_id
 from ropewalk.coordination.workflows.misfits import misfit_of, replay_warnings
 from ropewalk.coordination.workflows.replay import missing, workflow_of
@@ -189,8 +190,10 @@ def discard_incidents(
             cursors.setdefault(row["id"], []).append(row["cursor"])
     count = 0
     for id_, own in cursors.items():
-        path, body = f"{_WORKFLOWS.at(id_)}/discard-incidents", {"cursors": own, "who": who, "why": why}
-        count += client.post(path, body, json_with(discarded=int), key=secrets.token_hex(16))["discarded"]
+        path = f"{_WORKFLOWS.at(id_)}/discard-incidents"
+        for at in range(0, len(own), DISCARDS_MAX):
+            body = {"cursors": own[at : at + DISCARDS_MAX], "who": who, "why": why}
+            count += client.post(path, body, json_with(discarded=int), key=secrets.token_hex(16))["discarded"]
     print_result({"discarded": count}, f"{count} discarded", as_json=as_json)
 
 
@@ -299,7 +302,7 @@ click.option("--from", "from_step", metavar="STEP", help="Run this step and all 
 click.option(
     "--accept",
     is_flag=True,
-    help="Let the code drop a step in doubt or an undo, or change an undo's arguments. With --from: let steps that "
+    help="Let the code drop a step in doubt or an undo, or change a recorded step. With --from: let steps that "
     "had an effect run again.",
 )(retry)
 abandon = _WORKFLOWS.action(

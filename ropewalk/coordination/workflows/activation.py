@@ -65,10 +65,10 @@ from ropewalk.coordination.workflows.messages import (
     queue_name,
 )
 from ropewalk.coordination.workflows.replay import (
+    OWN_UNDO_KEYS,
     UNDO_KEYS,
     Failures,
     Replay,
-    StepRequest,
     Workflow,
     copy_of,
     encoded_result,
@@ -93,6 +93,8 @@ from ropewalk.coordination.workflows.state import (
     entry_key,
 )
 from ropewalk.coordination.workflows.step_executor import StepExecutor, is_cancelling
+from ropewalk.coordination.workflows.step_names import is_named_by_task
+from ropewalk.coordination.workflows.step_requests import StepRequest
 from ropewalk.core.codec import decode_value, encode_value
 from ropewalk.errors import Failed, NotAccepted, Rejected, described
 from ropewalk.host.tasks import Tasks, is_set_within, open_tasks
@@ -471,7 +473,7 @@ class _Run:
             if self._is_taking_over:
                 self._is_taking_over = False
                 self._note_resumed()
-            self._replay.check_attempts()
+            self._replay.check_changes()
             if self._replay.is_declined:
                 self._decline()
                 return
@@ -592,8 +594,10 @@ class _Run:
 
         if not self._is_gone:
             self._notes += 1
-            if what is not What.CHILD_STARTED and (ask := self._replay.asked.get(step)) and ask.is_repeatable:
-                fields["is_repeatable"] = True
+            if ask := self._replay.asked.get(step):
+                fields["is_repeatable"] = what is not What.CHILD_STARTED and ask.is_repeatable
+                if not ask.begun:
+                    fields["call_site"] = ask.call_site
             note = Note(
                 self._id, self._activation.number, what, step, value, digest, why, began_ns=self._activation.began_ns,
                 attempt=self._attempt, stamp=stamp, has_shared_number=self._has_shared_number, **fields,
@@ -905,8 +909,8 @@ class _Run:
         call = f"{self._journal.name}\n{self._activation.began_ns}\n{undoes}\n{key}"
         identity = StepIdentity(self._id, self._incarnation, name, undoes)
         if not undoes:
-            return Step(key, node, call, None, identity, None, self._share_number)
-        own_key = f"{prefix}/undo:{name}" if self._replay.has_undo_keys else key
+            return Step(key + _key_suffix(ask), node, call, None, identity, None, self._share_number)
+        own_key = (f"{prefix}/undo:{name}" if self._replay.has_undo_keys else key) + _key_suffix(ask)
         read_result = partial(self._replay.result_of, ask.what, ask.done)
         return Step(own_key, node, call, self._key_of(ask), identity, read_result, self._share_number)
 
@@ -926,7 +930,7 @@ class _Run:
                 return job_id(self._id, incarnation, f"step/{self._marked(ask)}")
             case Child():
                 return child_id(self._id, incarnation, self._marked(ask))
-        return f"{self._key_prefix(ask)}/{self._marked(ask)}"
+        return f"{self._key_prefix(ask)}/{self._marked(ask)}{_key_suffix(ask)}"
 
     def _share_number(self) -> None:
         self._has_shared_number = True
@@ -1016,7 +1020,7 @@ class _Run:
 
     async def _undo(self, why: str) -> None:
         if not self._is_turned_back:
-            await self._noted(What.COMPENSATING, value=UNDO_KEYS, why=why)
+            await self._noted(What.COMPENSATING, value=UNDO_KEYS, digest=OWN_UNDO_KEYS, why=why)
         await self._until_steps_end()
         for ask in list(self._replay.to_undo()):
             what = ask.what
@@ -1025,10 +1029,10 @@ class _Run:
                 return
             if not isinstance(what, Do) or what.undo is None:
                 continue
-            if ask.name in self._replay.changed_steps and not self._replay.accepts_changed_undos:
+            if ask.is_changed and not self._replay.accepts_changed_undos:
                 advice = "If they are right, use `ropewalk workflow retry --accept`."
                 await self._be_stuck(
-                    f"Since a migration, the undo of {ask.name} has other arguments than its step. {advice}", ask.name
+                    f"Since a deploy, the undo of {ask.name} has other arguments than its step. {advice}", ask.name
                 )
                 return
             if not await self._load_result(ask):
@@ -1082,7 +1086,8 @@ class _Run:
         return None if ask.is_undone else failures[key].why
 
     async def _be_stuck(self, why: str, step: str, *, sticks: bool = False) -> None:
-        await self._noted(What.STUCK, why=self._log_stuck(why), failed_step=step, sticks=sticks)
+        changes = self._replay.changes.ids
+        await self._noted(What.STUCK, why=self._log_stuck(why), digest=changes, failed_step=step, sticks=sticks)
 
     def _log_stuck(self, why: str) -> str:
         """Log why the run is stuck, and return that reason as the journal can store it."""
@@ -1102,6 +1107,11 @@ class _Run:
             self._changed.clear()
             await self._changed.wait()
         self._awaited = None
+
+
+def _key_suffix(ask: StepRequest) -> str:
+    """Return the end of a parallel step's key, since its task may have another item after a restore."""
+    return f"-{(ask.first_digest or ask.digest)[:4].hex()}" if is_named_by_task(ask.name) else ""
 
 
 def _job_in(ask: StepRequest) -> Enqueue | None:

@@ -226,7 +226,7 @@ async def retry(
 ) -> Summary:
     """Continue a run with the current code: a stuck one, or one that a failed step has ended with nothing undone.
 
-    With `accept`, the code may drop a step whose outcome is unknown, or undo one with other arguments.
+    With `accept`, the code may drop a step whose outcome is unknown, or change a recorded one.
     For a run with a retrying step, this ends the pause.
 
     With `from_step`, a stuck or completed run discards that step and all later ones, and runs them with new keys. If

@@ -13,24 +13,35 @@ Checked by: tests/coordination/workflows/test_event_loop.py
 
 import asyncio
 import inspect
+import sys
 from collections import deque
 from collections.abc import Callable, Coroutine
 from contextvars import Context
 from itertools import count
+from types import FrameType
 from typing import Any, Final, NoReturn, cast
 
 _CALLS_MAX: Final = 1_000_000
 """Maximum callbacks in one `run`. 10,000 branches that start and end at once use a tenth of this."""
+
+MAIN_PLACE: Final = "0"
 
 
 class UnavailableInWorkflow(Exception):
     """A workflow function tried to use asyncio's timers, I/O or threads."""
 
 
-class _Numbered(asyncio.Task[Any]):
-    """A task with a deterministic hash, because `TaskGroup` cancels its tasks in set order."""
+class WorkflowTask(asyncio.Task[Any]):
+    """A task with a deterministic hash, because `TaskGroup` cancels its tasks in set order.
 
-    def __init__(self, coroutine: Coroutine[Any, Any, Any], *, number: int, **options: Any) -> None:
+    Its `place` is "2.1" if it is the first task of the second one that the workflow's function has started. Unlike
+    the hash, that doesn't depend on which step ends first. It is None if the task was started in a random order.
+    """
+
+    def __init__(
+        self, coroutine: Coroutine[Any, Any, Any], *, number: int, place: str | None, **options: Any
+    ) -> None:
+        self.place, self._children = place, 0
         # asyncio adds each task to one weak set for the process, where the equal numbers of all runs would collide.
         # A weak reference keeps its first hash, so the task still leaves that set.
         self._number = object.__hash__(self)
@@ -39,6 +50,13 @@ class _Numbered(asyncio.Task[Any]):
 
     def __hash__(self) -> int:
         return self._number
+
+    def next_place(self) -> str | None:
+        """Return the place of the next task that this one starts."""
+        self._children += 1
+        if self.place is None:
+            return None
+        return str(self._children) if self.place == MAIN_PLACE else f"{self.place}.{self._children}"
 
 
 class WorkflowEventLoop:
@@ -49,6 +67,8 @@ class WorkflowEventLoop:
         self._numbers = count()
         self._context = Context()
         self._tasks: set[asyncio.Task[Any]] = set()
+        self._main: WorkflowTask | None = None
+        self._started_ahead: dict[object, WorkflowTask] = {}
 
     def run(self) -> None:
         """Run ready callbacks until none is left. Raises UnavailableInWorkflow if they never stop."""
@@ -78,6 +98,8 @@ class WorkflowEventLoop:
         for task in sorted(self._tasks, key=hash):
             task.cancel()
         self.run()
+        # It refers to this loop, so only the garbage collector would free both.
+        self._main = None
 
     def has_unstarted_task(self) -> bool:
         """Return True if a task has neither begun nor been cancelled."""
@@ -89,8 +111,23 @@ class WorkflowEventLoop:
 
     def create_task(self, coroutine: Coroutine[Any, Any, Any], **options: Any) -> asyncio.Task[Any]:
         """Start a task, which is one concurrent branch of the workflow function."""
-        options.setdefault("context", None if self._is_running else self._context)
-        task = _Numbered(coroutine, number=next(self._numbers), loop=self._loop, **options)
+        if self._main is None:
+            self._main = self._start(coroutine, MAIN_PLACE, {"context": self._context})
+            return self._main
+        if coroutine in self._started_ahead:
+            return self._started_ahead.pop(coroutine)
+        parent = cast("WorkflowTask | None", asyncio.current_task(self._loop)) or self._main
+        match _argument_of_as_completed():
+            case None:
+                return self._start(coroutine, parent.next_place(), options)
+            case list() | tuple() as awaitables:
+                # `as_completed` goes through a set, whose order differs in each replay.
+                for each in filter(inspect.iscoroutine, dict.fromkeys(awaitables)):
+                    self._started_ahead[each] = self._start(each, parent.next_place(), options)
+        return self._started_ahead.pop(coroutine, None) or self._start(coroutine, None, options)
+
+    def _start(self, coroutine: Coroutine[Any, Any, Any], place: str | None, options: dict[str, Any]) -> WorkflowTask:
+        task = WorkflowTask(coroutine, number=next(self._numbers), place=place, loop=self._loop, **options)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         return task
@@ -114,13 +151,19 @@ class WorkflowEventLoop:
     def _loop(self) -> asyncio.AbstractEventLoop:
         return cast(asyncio.AbstractEventLoop, self)
 
-    @property
-    def _is_running(self) -> bool:
-        return asyncio._get_running_loop() is self._loop
-
     def __getattr__(self, name: str) -> NoReturn:
         if name.startswith("__"):
             raise AttributeError(name)
         raise UnavailableInWorkflow(
             f"A workflow's function can't use asyncio's `{name}`. Wait with `flow.sleep`, and do I/O in a step."
         )
+
+
+def _argument_of_as_completed() -> object:
+    """Return the awaitables of `asyncio.as_completed` if that is the caller of `create_task`, else None."""
+    frame: FrameType | None = sys._getframe(2)
+    while frame is not None and frame.f_globals is vars(asyncio.tasks):
+        if frame.f_code is asyncio.as_completed.__code__:
+            return frame.f_locals["fs"]
+        frame = frame.f_back
+    return None

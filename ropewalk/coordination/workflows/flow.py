@@ -29,6 +29,7 @@ from ropewalk.coordination.jobs.messages import Enqueue, Stamped
 from ropewalk.coordination.workflows.limits import WAIT_MAX_S
 from ropewalk.coordination.workflows.state import RunTerms
 from ropewalk.core.codec import checksum
+from ropewalk.core.signatures import signature_of
 from ropewalk.errors import Rejected
 from ropewalk.runtime.service.handles import ServiceHandle
 
@@ -41,6 +42,8 @@ _S: Final = 10**9
 
 _PAUSE_MAX_S: Final = 60.0
 """The longest pause between two tries of a step, unless they are to outlast an outage."""
+
+_OPTIONS: Final = ("key", "undo", "tries", "pause_s", "after_archive")
 
 _OUTAGE_PAUSE_MIN_S: Final = 0.001
 """A first pause of zero would never grow."""
@@ -124,6 +127,8 @@ class Do(msgspec.Struct, frozen=True):
     """True if it has no key, so that a repeat gets a number."""
     outlasts_outages: bool = False
     """True if it has an app's default tries, with long pauses."""
+    misuse: str = ""
+    """Why the step must not begin. One that is in the journal replays all the same."""
 
     def pause_after(self, failures: int, named_ms: int | None = None) -> float:
         """Return the seconds to wait after so many failed attempts, the last of which may have named its pause."""
@@ -204,16 +209,14 @@ class Flow:
                 A workflow runs as a child. An app can also pass a command, a query, or a plain `def`, which runs in a
                 thread.
             *args: The function's arguments. Pass one here if its parameter has the name of an option.
-            key: Tells apart several steps of one function. With `key="tea"`, the journal names a step `pack/tea`.
-                Parallel steps of one function need a key, and so do two lambdas.
-                Default: none. The journal then numbers the steps that one task repeats: `poll`, `poll#2`, `poll#3`.
-                Example: `await asyncio.gather(*(flow.do(pack, item, key=item) for item in items))`
-                - If you add a step to a workflow that has unfinished runs, give it a key. Otherwise it may take the
-                  place of a later step of the same function in their journals.
-                - A run gets stuck if it uses the same function with the same key twice.
-                - A run also gets stuck if it repeats a step without a key although the first call may have taken
-                  effect, as in a loop that catches the step's failure. Raise `tries` instead, or pass a key if a
-                  second effect is harmless.
+            key: Names one of several steps of a function. With `key="tea"`, the journal names a step `pack/tea`. It
+                then keeps its entry and its idempotency key if a deploy adds or removes other steps of that function.
+                Default: none. The journal then numbers the steps: `poll`, `poll#2`, and in a task `poll#task2`.
+                Example: `await flow.do(pack, item, key=item)`
+                - A run gets stuck if it uses the same function with the same key twice, or two lambdas without keys.
+                - A run also gets stuck if it repeats a step without a key, with the same arguments, although the
+                  first call may have taken effect. Raise `tries` instead, or pass a key if a second effect is
+                  harmless.
             undo: Names a function, job or command that reverses the step if the run is compensated. It gets the
                 step's arguments. Inside it, `this_step().result` is the step's result, `this_step().undoes` is the
                 step's idempotency key, and `this_step().key` is its own.
@@ -227,7 +230,7 @@ class Flow:
                 - The run gets stuck if an undo uses up its tries or is refused.
                 - If the undo is a job, define the step's function at the top level of a module, so that the job can
                   decode its result.
-                - You can add an undo without a new `version`. If you remove one, or a migration changes its
+                - You can add an undo without a new `version`. If you remove one, or a deploy changes its
                   arguments, a run that needs it gets stuck until `ropewalk workflow retry --accept`. To skip an undo
                   in all runs, replace its body with `pass`.
             tries: Sets the number of attempts of the step, and of its undo. They are counted across restarts. After
@@ -249,6 +252,7 @@ class Flow:
                 `App.job`.
             **kwargs: The function's keyword arguments.
         """
+        given = key != "", undo is not None, tries is not None, pause_s != 1, after_archive
         outlasts_outages = tries is None and self._asks.outlasts_outages
         if tries is None:
             tries = TRIES_DEFAULT
@@ -273,6 +277,7 @@ class Flow:
             after_archive,
             is_numbered=key == "",
             outlasts_outages=outlasts_outages,
+            misuse=_swallowed_argument(step, len(args), given) if any(given) else "",
         )
         result: R = await self._asks.ask(_name_of(step, key), what)
         return result
@@ -405,6 +410,37 @@ def _step_of(function: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Fu
     return step
 
 
+def _swallowed_argument(step: Function | Call[Any], positional: int, given: tuple[object, ...]) -> str:
+    """Return a message if one of the `given` `_OPTIONS` may be meant for the step, which would get its default."""
+    source = step.source if isinstance(step, Call) else step
+    # A child's first parameter is its flow.
+    skipped = positional + (isinstance(step, Call) and isinstance(step.target, Child))
+    for name in _open_parameters(source, skipped) if source else ():
+        if given[_OPTIONS.index(name)]:
+            return (
+                f"`{name}=` is an option of `flow.do`, so the parameter `{name}` of {function_name(step)} would get "
+                "its default. Pass the step's argument by position, or rename its parameter."
+            )
+    return ""
+
+
+@lru_cache(4_096)
+def _open_parameters(function: Callable[..., Any], positional: int) -> list[str]:
+    """Return the parameters with a default and an option's name that so many positional arguments don't fill."""
+    try:
+        parameters = signature_of(function).parameters.values()
+    except (TypeError, ValueError):
+        # Some built-in functions have no signature.
+        return []
+    return [
+        each.name
+        for at, each in enumerate(parameters)
+        if each.name in _OPTIONS
+        and each.default is not each.empty
+        and (each.kind is each.KEYWORD_ONLY or (each.kind is each.POSITIONAL_OR_KEYWORD and at >= positional))
+    ]
+
+
 def function_name(function: Function | Call[Any]) -> str:
     """Return the name of a step's or an undo's function, or an empty string."""
     return function.name if isinstance(function, Call) else getattr(function, "__name__", "")
@@ -422,6 +458,7 @@ def _with(name: str, key: str) -> str:
 
 def _ns(duration: float | timedelta) -> int:
     seconds = duration.total_seconds() if isinstance(duration, timedelta) else duration
-    if seconds is None or not 0 <= seconds <= WAIT_MAX_S:
-        raise WorkflowUsageError(f"Can't wait for {seconds} s. Use 0 to {WAIT_MAX_S}.")
-    return max(1, int(seconds * _S))
+    if seconds is None or not seconds <= WAIT_MAX_S:
+        raise WorkflowUsageError(f"Can't wait for {seconds} s. Use up to {WAIT_MAX_S}.")
+    # A deadline may have passed.
+    return max(1, int(max(seconds, 0) * _S))

@@ -4,8 +4,7 @@ Either may stand for a payment, or be harmless, and only the program's author kn
 operator discards them, as dead letters do. They outlive their run.
 
 Pure:       no I/O, clock or randomness.
-Promise:    a run's id has at most `INCIDENTS_MAX`; a repeated one is kept once, unless it is a queued signal, or a
-            command's.
+Promise:    each incident is kept; a repeated one only once, unless it is a queued signal, or a command's.
 Checked by: tests/app/test_incidents.py, tests/coordination/workflows/test_dispatch.py
 """
 
@@ -16,7 +15,7 @@ from typing import Final, cast
 from msgspec.structs import replace
 
 from ropewalk.coordination.workflows import backlog
-from ropewalk.coordination.workflows.limits import INCIDENTS_KEPT_S, INCIDENTS_MAX, INCIDENTS_REPORTED_S
+from ropewalk.coordination.workflows.limits import INCIDENTS_KEPT_S, INCIDENTS_REPORTED_S
 from ropewalk.coordination.workflows.messages import Answer, DiscardIncidents, ForgetIncident, ListedIncident, Refused
 from ropewalk.coordination.workflows.state import (
     INCIDENT_COUNT,
@@ -34,7 +33,7 @@ from ropewalk.coordination.workflows.state import (
     queued_names,
 )
 from ropewalk.core.attention import Finding
-from ropewalk.core.codec import encode_value
+from ropewalk.core.codec import checksum, encode_value
 from ropewalk.core.effects import At, Publish
 from ropewalk.core.keyed import Applied
 from ropewalk.core.keyed_state.state import keys_after
@@ -47,6 +46,11 @@ PAGE_MAX: Final = 32
 
 _PAGE_BYTES: Final = 2 * 1_048_576
 """The size of values at which a page ends early."""
+
+_SLOTS: Final = 100
+"""The first incidents of a run's id have numbered slots. Those of all others begin with `_OVERFLOW`."""
+
+_OVERFLOW: Final = "x"
 
 _KEYS_A_PAGE: Final = 100
 _S: Final = 10**9
@@ -170,21 +174,29 @@ def _with(
     writes, effects = dict(applied.writes), list(applied.effects)
     if isinstance(run := state.get(incident.id), Run):
         incident = replace(incident, began_ns=run.began_ns)
-    is_signal = incident.kind == "dropped_answer" and incident.step in queued_names(run)
-    for slot in range(INCIDENTS_MAX):
-        # The first id keeps a run's incidents together, and `home_of` reads the last.
-        key = f"{INCIDENT_KEYS}{incident.id}/{slot:02}/{incident.id}"
-        stored = writes.get(key) or state.get(key)
-        if not isinstance(stored, Incident):
-            writes[key] = incident
-            effects.append(At(incident.time_ns + INCIDENTS_KEPT_S * _S, ForgetIncident(key)))
-            break
-        if may_repeat and not is_signal and replace(stored, time_ns=incident.time_ns, why=incident.why) == incident:
-            return applied
+    may_repeat = may_repeat and not (incident.kind == "dropped_answer" and incident.step in queued_names(run))
     before = writes.get(INCIDENT_COUNT) or state.get(INCIDENT_COUNT)
     count = before.count if isinstance(before, IncidentCount) and _is_recent(before, incident.time_ns) else 0
+    for slot in range(_SLOTS):
+        key = _key(incident, f"{slot:02}")
+        stored = writes.get(key) or state.get(key)
+        if not isinstance(stored, Incident):
+            effects.append(At(incident.time_ns + INCIDENTS_KEPT_S * _S, ForgetIncident(key)))
+            break
+        if may_repeat and replace(stored, time_ns=incident.time_ns, why=incident.why) == incident:
+            return applied
+    else:
+        # A search would take ever longer. So a repeat gets the key of its equal, and any other incident a new one.
+        content = checksum(encode_value(replace(incident, time_ns=0, why=""))).hex()
+        key = _key(incident, _OVERFLOW + (content if may_repeat else f"{incident.time_ns:016x}{count:012x}"))
+    writes[key] = incident
     writes[INCIDENT_COUNT] = IncidentCount(count + 1, incident.time_ns, incident.kind)
     return Applied(applied.reply, writes, effects if _EVENT in effects else [_EVENT, *effects])
+
+
+def _key(incident: Incident, slot: str) -> str:
+    # The first id keeps a run's incidents together, and `home_of` reads the last.
+    return f"{INCIDENT_KEYS}{incident.id}/{slot}/{incident.id}"
 
 
 def without_expiry(applied: Applied[Value]) -> Applied[Value]:
@@ -195,12 +207,32 @@ def without_expiry(applied: Applied[Value]) -> Applied[Value]:
     return Applied(applied.reply, applied.writes, effects)
 
 
+def without_overflow(applied: Applied[Value]) -> Applied[Value]:
+    """Return a change without the incidents that versions up to 14 have only counted."""
+    writes = {
+        key: value
+        for key, value in applied.writes.items()
+        if not (isinstance(value, Incident) and key.split("/")[-2].startswith(_OVERFLOW))
+    }
+    return Applied(applied.reply, writes, applied.effects)
+
+
 def discard(state: Mapping[str, Value], command: DiscardIncidents) -> Applied[Value]:
     """Delete some or all of the incidents of a run's id."""
     prefix = f"{INCIDENT_KEYS}{command.id}/"
-    own = [key for key in keys_after(state, prefix, limit=INCIDENTS_MAX) if key.startswith(prefix)]
-    chosen = [key for key in own if command.cursors is None or key.removeprefix(INCIDENT_KEYS) in command.cursors]
+    if command.cursors is None:
+        chosen = list(_keys_with(state, prefix))
+    else:
+        named = sorted({INCIDENT_KEYS + each for each in command.cursors})
+        chosen = [key for key in named if key.startswith(prefix) and key in state]
     return Applied(len(chosen), dict.fromkeys(chosen))
+
+
+def _keys_with(state: Mapping[str, Value], prefix: str) -> Iterator[str]:
+    after = prefix
+    while page := [key for key in keys_after(state, after, limit=_KEYS_A_PAGE) if key.startswith(prefix)]:
+        yield from page
+        after = page[-1]
 
 
 def keys(state: Mapping[str, Value], after: str = "") -> list[str]:

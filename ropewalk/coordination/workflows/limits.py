@@ -53,8 +53,8 @@ ANSWER_KEPT_S: Final = 3_600
 COMPARISON_KEPT_S: Final = 3_600
 """How long a repeated `enqueue` waits for a leader whose code can read it: an hour. Then it is a dead letter."""
 
-INCIDENTS_MAX: Final = 100
-"""Maximum number of incidents, such as dropped answers, that are kept for one run id. More are only counted."""
+DISCARDS_MAX: Final = 100
+"""Maximum number of incidents that one request to discard them can name. It may also ask for all of a run's."""
 
 INCIDENTS_KEPT_S: Final = 7 * 86_400
 """How long releases up to 0.9.0 kept an incident: a week."""

@@ -159,8 +159,11 @@ def apply(state: Mapping[str, Value], entry: keyed.Entry[Command | Timer | Messa
     if entry.version < VERSION:
         entry = msgspec.structs.replace(entry, command=rules.as_of(entry.command, entry.version))
     applied = _apply(state, entry)
-    if INCIDENT_COUNT in applied.writes and entry.version >= rules.INCIDENTS_ARE_DISCARDED:
-        return incidents.without_expiry(applied)
+    if INCIDENT_COUNT in applied.writes:
+        if entry.version < rules.INCIDENTS_HAVE_NO_LIMIT:
+            applied = incidents.without_overflow(applied)
+        if entry.version >= rules.INCIDENTS_ARE_DISCARDED:
+            applied = incidents.without_expiry(applied)
     return applied
 
 

@@ -229,6 +229,8 @@ class Note(msgspec.Struct, frozen=True, tag="workflow_note", omit_defaults=True,
     """Since version 13: this continuation's worker knows the `backlog`. One of release 0.8.0 doesn't."""
     is_repeatable: bool = False
     """Since version 14: see `Entry.repeatable`."""
+    call_site: bytes = b""
+    """Since version 15: see `Entry.call_site`."""
 
 
 class Activation(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):

@@ -34,7 +34,7 @@ def misfit_of(
     An argument is left out of them if its name `is_private`.
     """
     replay = replayed(id_, workflow, journal, newer)
-    replay.check_attempts()
+    replay.check_changes()
     replay.check_new_steps()
     replay.close()
     if replay.is_declined and newer:

@@ -14,11 +14,13 @@ Checked by: tests/coordination/workflows/test_branches.py, test_changes.py, test
 
 import asyncio
 import inspect
+import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from copy import deepcopy
 from functools import lru_cache
 from math import inf
+from types import CodeType
 from typing import Any, Final, NamedTuple, NoReturn, cast, get_type_hints
 
 import msgspec
@@ -26,14 +28,10 @@ import msgspec
 from ropewalk.coordination.jobs.limits import VALUE_BYTES_MAX
 from ropewalk.coordination.jobs.messages import RELEASE_BYTES, Enqueue, Stamped
 from ropewalk.coordination.jobs.value_sizes import size_problem
-from ropewalk.coordination.workflows.event_loop import UnavailableInWorkflow, WorkflowEventLoop
+from ropewalk.coordination.workflows.call_sites import call_sites_of
+from ropewalk.coordination.workflows.event_loop import UnavailableInWorkflow, WorkflowEventLoop, WorkflowTask
 from ropewalk.coordination.workflows.flow import Call, Child, Do, Flow, Function, GaveUp, Wait, WorkflowUsageError
-from ropewalk.coordination.workflows.limits import (
-    INCIDENTS_MAX,
-    STEP_CHARS_MAX,
-    STEPS_MAX,
-    WORDS_CHARS_MAX,
-)
+from ropewalk.coordination.workflows.limits import STEP_CHARS_MAX, STEPS_MAX, WORDS_CHARS_MAX
 from ropewalk.coordination.workflows.repeated_starts import Comparison
 from ropewalk.coordination.workflows.signal_queues import SignalQueues
 from ropewalk.coordination.workflows.state import (
@@ -55,6 +53,9 @@ from ropewalk.coordination.workflows.state import (
     terms_in,
     times_discarded,
 )
+from ropewalk.coordination.workflows.step_changes import StepChanges
+from ropewalk.coordination.workflows.step_names import StepNames
+from ropewalk.coordination.workflows.step_requests import StepRequest
 from ropewalk.core.codec import checksum, decode_value, encode_value
 from ropewalk.core.signatures import signature_of
 from ropewalk.errors import Bug, Rejected, described, sentence
@@ -70,8 +71,14 @@ _ANYTHING: Final = msgspec.msgpack.Decoder()
 
 _DIGEST_BYTES: Final = 8
 
+_FRAMES_TO_CALLER: Final = 3
+"""`_call_site` is called by `ask`, which is called by a method of `Flow`."""
+
 _KEPT_RESULT_BYTES_MAX: Final = 1_024
 """The largest result that stays in memory for its step's undo. A larger one is read from the journal again."""
+
+_UNANSWERED_WAITS_MAX: Final = 100
+"""A run's end lists so many waits without an answer, since one may arrive just before the end is written."""
 
 _GOES_ON: Final = (
     "The function waits for a signal, or returns, after `flow.continue_as_new`. Don't catch BaseException around it."
@@ -79,10 +86,13 @@ _GOES_ON: Final = (
 
 
 UNDO_KEYS: Final = JSON + b'{"undo_keys":true}'
-"""The value of BEGUN and COMPENSATING entries. Earlier releases could leave it empty.
+"""The value of BEGUN and COMPENSATING entries. Release 0.9.0 could leave it empty.
 
-Undos have their own keys only if all such entries of a run have it. So no deploy changes a key that was sent.
+If such an entry lacks it, a compensation that 0.10.0 or earlier has begun gives each undo its step's key.
 """
+
+OWN_UNDO_KEYS: Final = b"own"
+"""The `digest` of a COMPENSATING entry before which no undo was sent. So its undos have their own keys."""
 
 
 class Workflow(msgspec.Struct, frozen=True):
@@ -113,6 +123,8 @@ class Workflow(msgspec.Struct, frozen=True):
     compare_inputs: Comparison = lambda *_: False
     kept_s: int = 0
     """How long its ended runs are kept, or 0 for as long as the journal keeps any."""
+    source: Callable[..., Any] | None = None
+    """The user's function, if `function` only wraps it."""
 
     @property
     def __name__(self) -> str:
@@ -170,81 +182,6 @@ def missing(name: str) -> str:
     return f"There is no workflow {name!r} in this program. Start the program that has it, and retry."
 
 
-class StepRequest:
-    """A step that the function has requested, and its progress in the journal.
-
-    `args` is a copy, so every attempt and the undo get the original arguments. `begun` is the number of the step's
-    first entry, or 0. `ended` is how it ended, or None. `is_delegated` says that its job or child was sent.
-    `had_undo` says that the code which began it had an undo. For `is_doubtful`, see `Note`.
-
-    `done` is the entry with its result, if it has an undo. A large value is left out. It `is_attempted` once the
-    journal has a failed attempt, and `has_failed_job` if that was a job's last. It `is_cancelled` once the function
-    has cancelled its task, and `is_changed` if a migration has changed its arguments. For `has_begun_directly`, see
-    `DirectForm`.
-    """
-
-    __slots__ = (
-        "args",
-        "begun",
-        "digest",
-        "done",
-        "ended",
-        "future",
-        "had_undo",
-        "has_begun_directly",
-        "has_failed_job",
-        "is_attempted",
-        "is_cancelled",
-        "is_changed",
-        "is_delegated",
-        "is_doubtful",
-        "is_undone",
-        "name",
-        "what",
-    )
-
-    def __init__(
-        self, name: str, what: Do | Wait, args: tuple[Any, ...], digest: bytes, future: "asyncio.Future[Any]"
-    ) -> None:
-        self.name = name
-        self.what = what
-        self.args = args
-        self.digest = digest
-        self.future = future
-        self.begun = 0
-        self.ended: What | None = None
-        self.is_undone = False
-        self.is_delegated = False
-        self.is_doubtful = False
-        self.is_changed = False
-        self.had_undo = False
-        self.done: Entry | None = None
-        self.is_attempted = self.has_begun_directly = self.has_failed_job = self.is_cancelled = False
-
-    @property
-    def arguments(self) -> object:
-        """The positional and the named arguments."""
-        return (self.args, self.what.kwargs) if isinstance(self.what, Do) else ()
-
-    @property
-    def is_repeatable(self) -> bool:
-        """True for a function or a job without an undo. Nothing says that running it again would do harm."""
-        what = self.what
-        if not isinstance(what, Do) or what.undo is not None:
-            return False
-        return not (isinstance(what.function, Call) and what.function.is_deduplicated)
-
-    @property
-    def lost_undo(self) -> str:
-        """A message if the step began with an undo that the code no longer has, else an empty string."""
-        if self.had_undo and isinstance(self.what, Do) and self.what.undo is None:
-            return (
-                f"Step {self.name} began with an undo, but has none here. Restore it, or skip it with "
-                "`ropewalk workflow retry --accept`."
-            )
-        return ""
-
-
 class Replay:
     """One execution of a workflow function, driven by journal entries.
 
@@ -282,6 +219,7 @@ class Replay:
         """False once the function has got a migrated value, from which its recorded steps' arguments may derive."""
         self.changed_steps: list[str] = []
         """The recorded steps that have had other arguments since then."""
+        self.changes = StepChanges()
         self.varying_fields: set[str] = set()
         """The fields of the input and of recorded results that have another value at each replay."""
         self.answers: dict[str, Entry] = {}
@@ -322,8 +260,12 @@ class Replay:
         self._workflow = workflow
         self._early: dict[str, Entry] = {}
         self._open_waits: set[str] = set()
-        self._series: dict[str, tuple[int, int]] = {}
-        """For each name of steps without a key: the number of their task, and how many there are."""
+        self._names = StepNames()
+        self._last_calls: dict[tuple[str, str, str, bytes], StepRequest] = {}
+        """The last step without a key of each function and digest."""
+        self._misused: list[StepRequest] = []
+        self._body: CodeType | None = getattr(inspect.unwrap(workflow.source or workflow.function), "__code__", None)
+        self._call_sites = call_sites_of(self._body) if self._body else {}
         self._rejected_asks = 0
         self._is_closed = False
         self._turns = WorkflowEventLoop()
@@ -342,8 +284,8 @@ class Replay:
             return
         if self._unchecked is not None:
             self._unchecked.append(entry)
-        if entry.what in (What.BEGUN, What.COMPENSATING) and entry.value != UNDO_KEYS:
-            self.has_undo_keys = False
+        if entry.what in (What.BEGUN, What.COMPENSATING):
+            self.has_undo_keys = entry.digest == OWN_UNDO_KEYS or (self.has_undo_keys and entry.value == UNDO_KEYS)
         if self.newer and entry.stamp:
             self._has_newer_entries |= entry.stamp[:RELEASE_BYTES] in self.newer
         match entry.what:
@@ -374,6 +316,8 @@ class Replay:
                 if ask := self._found(entry):
                     ask.begun, ask.has_begun_directly = entry.number, entry.why == BEGUN_DIRECTLY
                     ask.had_undo = entry.what is What.BEGUN
+                    if entry.length_ns and (length := entry.length_ns.to_bytes(8)) != ask.fingerprint:
+                        self.changes.take_edit(ask, entry, length)
                     # An answer may come early. It is none to a step, or a sleep, that has the same name.
                     if entry.what is What.WAITING and (early := self._early.pop(entry.step, None)):
                         self._resolve(ask, early)
@@ -412,7 +356,10 @@ class Replay:
             case What.STUCK | What.RETRIED:
                 # After a retry, steps have all their tries again.
                 self.failures.clear()
-                if entry.value == ACCEPTED:
+                if entry.what is What.STUCK:
+                    self.changes.take_stuck(entry)
+                elif entry.value == ACCEPTED:
+                    self.changes.accept()
                     self._dropped.clear()
                     self.accepts_changed_undos = self._is_compensating
                     if self._is_compensating:
@@ -476,22 +423,58 @@ class Replay:
         if self._workflow.terms and (ask is None or ask.is_delegated != is_job_or_child(ask.what)):
             self._dropped[entry.step] = entry
         if ask is not None:
-            ask.is_attempted = True
+            if ask.is_reworded:
+                self.changes.refuse(ask)
+            elif entry.digest and entry.digest != ask.digest:
+                self.changes.take_edit(ask, entry, entry.digest)
+            ask.is_attempted, ask.first_digest = True, ask.first_digest or entry.digest
             if ask.is_delegated:
                 ask.is_delegated, ask.has_failed_job = False, True
                 if ask not in self.new:
                     self.new.append(ask)
 
-    def check_attempts(self) -> None:
-        """Fail if the code has dropped a step that may have taken effect, or would give it another key."""
-        if self._dropped and not self.misfit:
+    def check_changes(self) -> None:
+        """Fail if the code has changed a step that may have taken effect. Call it at the journal's end."""
+        if self.misfit:
+            return
+        if self.changes.reworded:
+            self._check_reworded()
+        if not (self.is_over or self.cancelled):
+            self.changes.check_new(self.new)
+        if self._dropped:
             step = self.dropped_step = next(iter(self._dropped))
             change = "gives it another key" if step in self.asked else "doesn't ask for it at that point"
             self._mismatch(
                 f"An attempt of step {step} may have taken effect, but the code here {change}. Restore the step, or "
                 "settle its effect and use `ropewalk workflow retry --accept`."
             )
+        elif self.changes.problem:
+            self._mismatch("")
+        elif self._misused:
+            misused, self._misused = self._misused, []
+            if ask := next((each for each in misused if each.is_new), None):
+                self._fail(cast(Do, ask.what).misuse)
+        if self.misfit:
             self._go_on()
+
+    def _check_reworded(self) -> None:
+        """Refuse the reworded steps whose arguments differ in a second replay: they have a time or a random value."""
+        second = self._second_replay()
+        for ask in self.changes.reworded:
+            other = second.asked.get(ask.name) if second else None
+            if other is None or other.fingerprint != ask.fingerprint:
+                self.changes.refuse(ask)
+        self.changes.reworded.clear()
+
+    def _second_replay(self) -> "Replay | None":
+        """Return another replay of the entries so far, or None if those are no longer kept."""
+        if self._unchecked is None:
+            return None
+        second = self._second = self._second or Replay(self._id, self._workflow)
+        for entry in self._unchecked:
+            second.take(entry)
+        self._unchecked.clear()
+        return second
 
     def check_refusal(self) -> None:
         """Fail if a mistake in code would undo the run. A later entry may have cancelled it, or begun that."""
@@ -521,12 +504,8 @@ class Replay:
         if self._main is not None and not self.varying_fields:
             # Later entries come from today's code.
             self._unchecked = None
-        if self._unchecked is None or not self.new or self.is_over or self.cancelled:
+        if not self.new or self.is_over or self.cancelled or (second := self._second_replay()) is None:
             return
-        second = self._second = self._second or Replay(self._id, self._workflow)
-        for entry in self._unchecked:
-            second.take(entry)
-        self._unchecked.clear()
         for ask in self.new:
             if isinstance(ask.what, Do) and ask.ended is None and not ask.is_delegated:
                 other = second.asked.get(ask.name)
@@ -557,7 +536,7 @@ class Replay:
         self.close()
         self.asked, self.new, self._main, self._unchecked = {}, [], None, None
         self.newly_cancelled, self._exhausted, self._cause = {}, {}, None
-        self.mistakes = []
+        self.mistakes, self._last_calls, self._misused = [], {}, []
 
     def racing_names(self) -> set[str]:
         """Return the names of the waits that are about to begin, if there are several."""
@@ -617,13 +596,19 @@ class Replay:
         """Request a step for the function, and return its result once the journal has it."""
         if self._is_closed or self.misfit:
             raise asyncio.CancelledError
+        function = name
         try:
             if what.is_numbered:
-                name = self._numbered(name)
+                name = self._names.next_name(function, cast(WorkflowTask, asyncio.current_task()))
             elif self.signals and isinstance(what, Wait) and not what.is_sleep and self.is_queued(name):
                 what = msgspec.structs.replace(what, signal=name)
                 name = self.signals.next_step(name)
             args, digest = self._checked(name, what)
+            if isinstance(what, Do) and what.kwargs:
+                what = msgspec.structs.replace(what, kwargs=deepcopy(what.kwargs))
+            ask = StepRequest(name, what, args, digest, self._turns.create_future())
+            if isinstance(what, Do) and what.is_numbered and not self.cancelled:
+                self._check_repeat(function, ask, what)
         except WorkflowUsageError as error:
             # The function may catch it.
             self._fail(str(error))
@@ -632,9 +617,10 @@ class Replay:
             # A loop that catches this must still end.
             self._rejected_asks += 1
             raise Rejected(self.cancelled)
-        if isinstance(what, Do) and what.kwargs:
-            what = msgspec.structs.replace(what, kwargs=deepcopy(what.kwargs))
-        ask = StepRequest(name, what, args, digest, self._turns.create_future())
+        if what.is_numbered and self._call_sites:
+            ask.call_site = self._call_site()
+        if isinstance(what, Do) and what.misuse:
+            self._misused.append(ask)
         self.asked[name] = ask
         self.new.append(ask)
         self._waits_for += 1
@@ -694,28 +680,28 @@ class Replay:
 
     def open_waits(self) -> tuple[str, ...]:
         """Return the waits that the function has left without their result. Those that have one come first."""
-        return tuple(sorted(self._open_waits, key=lambda name: (name not in self.answers, name))[:INCIDENTS_MAX])
+        waits = sorted(self._open_waits, key=lambda name: (name not in self.answers, name))
+        return tuple(waits[: len(self._open_waits & self.answers.keys()) + _UNANSWERED_WAITS_MAX])
 
-    def _numbered(self, name: str) -> str:
-        """Return the name for a step without a key: `poll`, and then `poll#2`, which no key can produce.
-
-        The steps of two tasks are not numbered, since their keys would depend on timing. Nor are lambdas: with
-        neither names nor arguments to compare, one that a deploy inserts would get the next one's result.
-        """
-        task = hash(asyncio.current_task())
-        owner, count = self._series.get(name, (task, 0))
-        if owner != task or name == "<lambda>":
-            return name
-        self._series[name] = task, count + 1
-        if not count:
-            return name
-        last = None if self.cancelled else self.asked[name if count == 1 else f"{name}#{count}"]
-        if last and _has_unknown_outcome(last):
+    def _check_repeat(self, function: str, ask: StepRequest, what: Do) -> None:
+        """Raise WorkflowUsageError if a step without a key equals an earlier one that may have taken effect."""
+        source = what.function.source if isinstance(what.function, Call) else what.function
+        call = function, getattr(source, "__module__", ""), getattr(source, "__qualname__", ""), ask.digest
+        # No equal step can follow such a one, so it is the last.
+        if (last := self._last_calls.get(call)) and _has_unknown_outcome(last):
             raise WorkflowUsageError(
                 f"Step {last.name} may have taken effect, and its repeat would have another idempotency key. Give it "
                 "more `tries`, or pass `key=` if a second effect is harmless."
             )
-        return f"{name}#{count + 1}"
+        self._last_calls[call] = ask
+
+    def _call_site(self) -> bytes:
+        """Return the call site of the step that is being requested, if the workflow's own function awaits it."""
+        frame = sys._getframe(_FRAMES_TO_CALLER)
+        if frame.f_code is not self._body and frame.f_back is not None:
+            # An app's `Flow` adds a frame.
+            frame = frame.f_back
+        return self._call_sites.get(frame.f_lasti, b"") if frame.f_code is self._body else b""
 
     def _checked(self, name: str, what: Do | Wait) -> tuple[tuple[Any, ...], bytes]:
         """Return a copy of a step's arguments, and their digest.
@@ -771,12 +757,18 @@ class Replay:
             self._mismatch(f"The journal has step {entry.step} next, but the code here {instead}.")
             return None
         if entry.digest != ask.digest and entry.digest not in _equal_digests(ask.what):
-            if self.compares_arguments:
-                self._mismatch(f"Step {entry.step} was called with other arguments than the code here gives it.")
+            if not self.compares_arguments:
+                self.changed_steps.append(entry.step)
+                ask.is_changed = True
+                self.changes.take_edit(ask, entry, entry.digest)
+            elif entry.digest and ask.digest:
+                self.changes.take_other_arguments(ask, entry)
+            else:
+                self._mismatch(f"The journal and the code here disagree on whether {entry.step} is a wait.")
                 return None
-            self.changed_steps.append(entry.step)
-            ask.is_changed = True
-        ask.digest = entry.digest
+        if ask.is_reworded:
+            self.changes.check_reworded(ask, entry)
+        ask.digest, ask.first_digest = entry.digest, ask.first_digest or entry.digest
         if self._dropped:
             # Earlier releases wrote no digest for an attempt, and went on without its step.
             self._dropped = {step: each for step, each in self._dropped.items() if each.digest}
@@ -875,6 +867,10 @@ class Replay:
 
     def _fail(self, why: str) -> None:
         if not self.misfit:
+            if changed := self.changes.problem:
+                # The change is the likely cause of whatever has followed.
+                self.is_declined |= self._has_newer_entries
+                why = f"{changed} {why}".rstrip()
             self.misfit = readable(why)[:WORDS_CHARS_MAX]
             self.is_over = True
 

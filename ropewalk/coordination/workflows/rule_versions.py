@@ -119,9 +119,17 @@ RUNS_MAY_BE_FORGOTTEN: Final = 14
 WORKFLOWS_HAVE_A_RETENTION: Final = 15
 """From this version, the settings can have a retention for each workflow. Earlier leaders have written none."""
 
+ENTRIES_HAVE_CALL_SITES: Final = 15
+"""From this version, an entry keeps its step's `call_site`, and the length of its sleep."""
+
+INCIDENTS_HAVE_NO_LIMIT: Final = 15
+"""From this version, a run's id can have more than 100 incidents."""
+
 
 def as_of(command: Command | Timer | Message, version: int) -> Command | Timer | Message:
     """Return a command with the fields of versions 8 and later as a leader of `version` has treated them."""
+    if version < ENTRIES_HAVE_CALL_SITES and isinstance(command, Note) and command.call_site:
+        command = msgspec.structs.replace(command, call_site=b"")
     if version < RUNS_ARE_RERUN and isinstance(command, Note) and command.is_repeatable:
         command = msgspec.structs.replace(command, is_repeatable=False)
     if version < RUNS_MAY_BE_FORGOTTEN and isinstance(command, Operate):

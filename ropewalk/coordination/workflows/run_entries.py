@@ -147,6 +147,8 @@ def entry_writes(
     stamp: bytes = b"",
     arrival: Arrival | msgspec.UnsetType = msgspec.UNSET,
     is_repeatable: bool = False,
+    call_site: bytes = b"",
+    length_ns: int = 0,
     changes: Mapping[str, object] = {},
 ) -> Writes:
     """Return the writes for the next journal entry and the updated run."""
@@ -154,7 +156,7 @@ def entry_writes(
     key = entry_key(id_, slot or SLOTS.get(what) or str(number), step)
     entry = Entry(
         number, what, step, now_ns, value, digest, why, who, run.last, stamp or msgspec.UNSET, arrival,
-        is_repeatable or msgspec.UNSET,
+        is_repeatable or msgspec.UNSET, call_site or msgspec.UNSET, length_ns or msgspec.UNSET,
     )  # fmt: skip
     return {key: entry, id_: msgspec.structs.replace(run, entries=number, last=key, changed_ns=now_ns, **changes)}
 

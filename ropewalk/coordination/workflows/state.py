@@ -100,7 +100,7 @@ class Entry(msgspec.Struct, frozen=True, tag="entry", gc=False):
     `who` is an operator, or the id of a step's job or child. `before` is the key of the previous entry.
 
     The `digest` of a queued signal has its `missed_waits`, and that of its receipt the signal's `number`. For that of
-    a discarded entry, see `times_discarded`.
+    a discarded entry, see `times_discarded`, and for that of a STUCK entry, `step_changes`.
     """
 
     number: int
@@ -118,6 +118,10 @@ class Entry(msgspec.Struct, frozen=True, tag="entry", gc=False):
     """Set in a signal that is or was in the `backlog`, or was copied to a run together with such a one."""
     repeatable: bool | msgspec.UnsetType = msgspec.UNSET
     """Set since version 14 if the step is known to be no command, to be no child, and to have no undo."""
+    call_site: bytes | msgspec.UnsetType = msgspec.UNSET
+    """Set since version 15 in the first entries of a step without a key: see `call_sites`."""
+    length_ns: int | msgspec.UnsetType = msgspec.UNSET
+    """Set since version 15 in the beginning of a sleep."""
 
     def arrival_in(self, run_number: int) -> Arrival:
         """Return the arrival of a signal in the journal of the run with this number."""
@@ -410,7 +414,7 @@ TRIES_USED: Final = JSON + b'{"tries_used":true}'
 """The value of a GAVE_UP entry whose job has used up its tries, and was not cancelled."""
 
 ACCEPTED: Final = JSON + b'{"accepted":true}'
-"""The value of a RETRIED entry whose operator accepts a dropped step, or an undo with other arguments."""
+"""The value of a RETRIED entry whose operator accepts a dropped or changed step, or a changed undo."""
 
 PAUSE_ENDED: Final = JSON + b'{"pause_ended":true}'
 """The value of a RETRIED entry that makes a run's retrying steps due. They keep the tries that they have used."""

@@ -10,7 +10,9 @@ import pytest
 from ropewalk import Flow
 from ropewalk.cli.background.workflows import misfit
 from ropewalk.coordination.workflows.client import answer, journal_page, retry, start, wait_workflow
-from ropewalk.coordination.workflows.state import State, What
+from ropewalk.coordination.workflows.replay import OWN_UNDO_KEYS, UNDO_KEYS, replayed, workflow_of
+from ropewalk.coordination.workflows.state import Entry, State, What
+from ropewalk.core.codec import checksum, encode_value
 from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
@@ -102,9 +104,9 @@ def test_a_run_that_does_not_fit_is_stuck_with_nothing_called_until_the_old_code
         async with shop(changed(function), engine=engine) as node:
             await answer(node, "b", "go on", True)
             summary = await wait_workflow(node, "b")
-            assert (summary.state, summary.stuck) == (State.STUCK, why)
+            assert (summary.state, summary.stuck[: len(why)]) == (State.STUCK, why)
             assert (await retry(node, "b", who="ada")).state is State.RUNNING
-            assert (await wait_workflow(node, "b")).stuck == why
+            assert (await wait_workflow(node, "b")).stuck == summary.stuck
             assert before == OUTSIDE.calls
         async with shop(book, engine=engine) as node:
             assert (await wait_workflow(node, "b")).state is State.STUCK
@@ -197,6 +199,25 @@ def test_a_run_is_not_compensated_without_an_undo_that_was_removed() -> None:
         assert OUTSIDE.calls == ["reserve b/reserve", "free b/undo:reserve"]
 
     run_virtual(main())
+
+
+@pytest.mark.parametrize(("is_turned_back", "key"), [(False, True), (True, False)])
+def test_an_undo_of_a_step_of_0_9_has_its_own_key_unless_it_may_have_been_sent(
+    is_turned_back: bool, key: bool
+) -> None:
+    async def refused(flow: Flow, _: None) -> None:
+        await flow.do(greet, undo=greet)
+        raise Rejected("we are closed")
+
+    digest = checksum(encode_value(()))[:8]
+    journal = [
+        Entry(1, What.STARTED, "", 0, encode_value(None)),
+        Entry(2, What.BEGUN, "greet", 0, digest=digest),
+        Entry(3, What.DONE, "greet", 0, encode_value(None), digest),
+        Entry(4, What.COMPENSATING, "", 0, UNDO_KEYS, b"" if is_turned_back else OWN_UNDO_KEYS),
+    ]
+    replay = replayed("b", workflow_of(refused), journal)
+    assert (replay.misfit, replay.has_undo_keys) == ("", key)
 
 
 def test_a_run_whose_function_is_missing_waits_until_it_is_back() -> None:

@@ -415,7 +415,6 @@ def synchronous() -> None:
         (lambda flow: flow.do(step, tries=0), "Can't try 0 times", 0),
         (lambda flow: flow.do(step, key="\udc80"), "is not valid Unicode", 0),
         (lambda flow: flow.do(step, pause_s=-1), "no negative time", 0),
-        (lambda flow: flow.sleep(-1), "Can't wait for -1 s", 0),
         (lambda flow: flow.wait("go", timeout_s=None), "Can't wait for None s", 0),
         (lambda flow: flow.wait("x", timeout_s=float("nan")), "Can't wait for nan s", 0),
         (lambda _: asyncio.Event().wait(), "waits for something else than `flow`", 0),
@@ -423,7 +422,7 @@ def synchronous() -> None:
         (lambda _: exiting(), "calls `sys.exit`", 0),
         (lambda flow: asyncio.gather(flow.do(step), exiting()), "calls `sys.exit`", 0),
         (lambda _: asyncio.to_thread(print), "can't use asyncio's `run_in_executor`", 0),
-        (lambda flow: asyncio.gather(flow.do(step), flow.do(step)), "two steps named 'step'", 0),
+        (lambda flow: asyncio.gather(*(flow.do(step, key="a") for _ in "ab")), "two steps named 'step/a'", 0),
     ],
 )
 def test_a_mistake_in_the_code_makes_the_run_stuck_and_undoes_nothing(

@@ -1,0 +1,135 @@
+"""The steps that today's code requests otherwise than the journal has them, in one replay.
+
+    the code has                                          the run
+    other arguments for a finished step without a         goes on, if it is surely the same step, and two replays
+    result or an undo                                     agree on those arguments
+    other arguments for any other recorded step           is stuck
+    another length for a sleep, or other arguments        goes on, until a new step asks for the recorded ones: a
+    for a failed step                                     deploy has then shifted the steps, and the run is stuck
+
+The replay goes on to the journal's end, and starts nothing. So the STUCK entry can list all changes, and an
+operator's `retry --accept` accepts exactly those.
+
+Checked by: tests/app/test_edited_workflows.py
+"""
+
+from collections.abc import Iterable
+from typing import Final
+
+from ropewalk.coordination.workflows.call_sites import CallSite, Nesting
+from ropewalk.coordination.workflows.flow import Do
+from ropewalk.coordination.workflows.messages import function_of
+from ropewalk.coordination.workflows.state import JSON, WITH_UNDO, Entry, What
+from ropewalk.coordination.workflows.step_requests import StepRequest
+from ropewalk.core.codec import checksum, encode_value
+
+_ID_BYTES: Final = 8
+_NONE: Final = (JSON + b"null", encode_value(None))
+_DELEGATING: Final = (What.ENQUEUED, What.CHILD_STARTED)
+_ACCEPT: Final = "use `ropewalk workflow retry --accept`"
+
+
+class StepChanges:
+    """The changes that a replay has found. `reworded` has the steps that may go on with other arguments."""
+
+    def __init__(self) -> None:
+        self.reworded: list[StepRequest] = []
+        self._unaccepted: dict[bytes, str] = {}
+        """The message for each change that makes the run stuck, by its id."""
+        self._reported = b""
+        self._accepted: set[bytes] = set()
+        self._displaced: dict[tuple[str, bytes], str] = {}
+        """The step that has taken the entry of each function and recorded fingerprint."""
+
+    @property
+    def problem(self) -> str:
+        """The reason why the changes make the run stuck, or an empty string."""
+        if not self._unaccepted:
+            return ""
+        first, others = next(iter(self._unaccepted.values())), len(self._unaccepted) - 1
+        return f"{first} Further changed steps: {others:,}." if others else first
+
+    @property
+    def ids(self) -> bytes:
+        """The `digest` of the STUCK entry that reports the `problem`."""
+        return b"".join(self._unaccepted)
+
+    def take_stuck(self, entry: Entry) -> None:
+        """Take note of the changes that an operator has been shown."""
+        self._reported = entry.digest
+
+    def accept(self) -> None:
+        """Accept the changes that an operator was last shown."""
+        for at in range(0, len(self._reported), _ID_BYTES):
+            self._accepted.add(id_ := self._reported[at : at + _ID_BYTES])
+            self._unaccepted.pop(id_, None)
+
+    def take_other_arguments(self, ask: StepRequest, entry: Entry) -> None:
+        """Judge the first entry of a step that has begun or ended with other arguments."""
+        if _is_same_step(ask, entry) and isinstance(ask.what, Do) and ask.what.undo is None:
+            ask.is_reworded = True
+            self.reworded.append(ask)
+        else:
+            self.refuse(ask)
+            self._displace(ask, entry.digest)
+
+    def check_reworded(self, ask: StepRequest, entry: Entry) -> None:
+        """Refuse a reworded step unless this entry says that it is running, or has returned None."""
+        is_running = entry.what in _DELEGATING and entry.why != WITH_UNDO
+        if not (is_running or (entry.what is What.DONE and entry.value in _NONE)):
+            self.refuse(ask)
+
+    def refuse(self, ask: StepRequest) -> None:
+        """Make the run stuck because a recorded step has other arguments, unless an operator has accepted those."""
+        ask.is_reworded, ask.is_changed = False, True
+        self._report(
+            ask,
+            f"Step {ask.name} was called with other arguments than the code here gives it. Restore them, or if it is "
+            f"the same step, {_ACCEPT}.",
+        )
+
+    def take_edit(self, ask: StepRequest, entry: Entry, recorded: bytes) -> None:
+        """Take note of an entry whose `recorded` fingerprint may differ: a sleep, a failure, or a migrated step."""
+        if not ask.what.is_numbered:
+            return
+        if ask.call_site and entry.call_site:
+            site, earlier = CallSite.decoded(ask.call_site), CallSite.decoded(entry.call_site)
+            # Another branch may be taken on purpose, for another length.
+            if site.is_other_call(earlier) and site.nesting is earlier.nesting is Nesting.NONE:
+                self._report(ask, _shifted(ask.name))
+            # In a loop, an unchanged call has other arguments if an item was inserted.
+            elif site.is_same_call(earlier) and not (site.nesting is Nesting.LOOP and site.text == earlier.text):
+                return
+        self._displace(ask, recorded)
+
+    def check_new(self, new: Iterable[StepRequest]) -> None:
+        """Make the run stuck if a step is about to begin whose entry another step has taken."""
+        for ask in new if self._displaced else ():
+            taker = self._displaced.get((function_of(ask.name), ask.fingerprint))
+            if taker and ask.what.is_numbered and ask.is_new:
+                self._report(ask, _shifted(taker))
+
+    def _displace(self, ask: StepRequest, recorded: bytes) -> None:
+        if ask.what.is_numbered:
+            self._displaced[function_of(ask.name), recorded] = ask.name
+
+    def _report(self, ask: StepRequest, message: str) -> None:
+        if (id_ := checksum(ask.name.encode(), ask.fingerprint)[:_ID_BYTES]) not in self._accepted:
+            self._unaccepted.setdefault(id_, message)
+
+
+def _is_same_step(ask: StepRequest, entry: Entry) -> bool:
+    """Return True if a step has a key, or is the call that has written the entry, and is in no loop."""
+    if not ask.what.is_numbered:
+        return True
+    if not (ask.call_site and entry.call_site):
+        return False
+    site, earlier = CallSite.decoded(ask.call_site), CallSite.decoded(entry.call_site)
+    return site.is_same_call(earlier) and Nesting.LOOP not in (site.nesting, earlier.nesting)
+
+
+def _shifted(step: str) -> str:
+    return (
+        f"A deploy has shifted the steps: {step} has taken the journal's entry of another call. Keep the old steps "
+        f"under `flow.version`, or if the run may go on as it is, {_ACCEPT}."
+    )

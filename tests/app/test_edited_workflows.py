@@ -1,0 +1,251 @@
+"""A deploy edits a workflow whose run has begun. The run goes on as expected, or is stuck before any harm."""
+
+import textwrap
+from contextlib import ExitStack, suppress
+from itertools import count
+
+import pytest
+
+from ropewalk.coordination.workflows.call_sites import CallSite, Nesting
+from ropewalk.coordination.workflows.flow import WorkflowUsageError
+from ropewalk.coordination.workflows.messages import GetJournal, Operate
+from ropewalk.coordination.workflows.queries import answer
+from ropewalk.coordination.workflows.state import Entry, State, What
+from ropewalk.core.codec import decode_value
+from ropewalk.errors import Failed
+from tests.app.node.effects.journals import state_of, view
+
+PROGRAM = """
+from uuid import uuid4
+from ropewalk import App, Flow, Refuse, this_step
+
+app, DAY = App("shop"), 86_400
+
+def mail(text: str) -> None:
+    effects.append(text)
+
+@app.job
+def letter(text: str) -> None:
+    effects.append(text)
+
+def quote(cents: int) -> int:
+    return cents
+
+def charge(cents: int) -> None:
+    if cents == 5_000 and "is_down" in globals():
+        raise TimeoutError
+    effects.append(cents)
+
+{settings}
+
+@app.workflow(reuse="never")
+async def trial(flow: Flow) -> None:
+{body}
+"""
+
+_FILES = count()
+
+
+class Shop:
+    """A run of `trial` in one `app.test()`, across deploys."""
+
+    def __init__(self, folder, stack):
+        self.effects, self._folder, self._stack, self.test = [], folder, stack, None
+
+    def deploy(self, body, settings="", *, days=0):
+        source = PROGRAM.format(body=textwrap.indent(body.replace("; ", "\n"), "    "), settings=settings)
+        (path := self._folder / f"release_{next(_FILES)}.py").write_text(source)
+        exec(compile(source, path, "exec"), names := {"__name__": "shop", "effects": self.effects})
+        if self.test is None:
+            self.test = self._stack.enter_context(names["app"].test())
+            names["trial"].using(key="7").start_sync()
+        else:
+            self.test.restart(names["app"])
+        self.advance(days)
+
+    def advance(self, days):
+        """Let time pass, but not so much that an ended run is forgotten."""
+        for duration in [{"seconds": 2}, *[{"hours": 12}] * (2 * days), {"seconds": 9}]:
+            if self.run.state in (State.RUNNING, State.COMPENSATING):
+                with suppress(Failed, WorkflowUsageError):
+                    self.test.advance(**duration)
+
+    def retry(self, **options):
+        self.test._worker._write_journal(Operate("trial:7", What.RETRIED, "ada", **options))
+        self.advance(0)
+
+    @property
+    def run(self):
+        return view(self.test, "trial:7").summary
+
+
+@pytest.fixture
+def shop(tmp_path):
+    with ExitStack() as stack:
+        yield Shop(tmp_path, stack)
+
+
+WEEK = "await flow.sleep(7 * DAY)"
+
+
+def sent(*texts):
+    return "; ".join(f"await flow.do(mail, {text!r}); {WEEK}" for text in texts)
+
+
+def looped(*texts):
+    return f"for text in {texts}:;     await flow.do(mail, text);     {WEEK}"
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "effects"),
+    [
+        (sent("Helo", "Bye"), sent("Hello", "Bye"), ["Helo", "Bye"]),
+        (sent("Helo", "By"), sent("Hello", "Bye"), ["Helo", "Bye"]),
+        (sent("Helo").replace("mail", "letter"), sent("Hello").replace("mail", "letter"), ["Helo"]),
+        ("if DAY:;     await flow.do(mail, 'Helo'); " + WEEK, "if DAY:;     await flow.do(mail, 'Hi'); " + WEEK,
+         ["Helo"]),
+        ("for to in 'ab':;     await flow.do(mail, 'Helo ' + to, key=to); " + WEEK,
+         "for to in 'ab':;     await flow.do(mail, 'Hello ' + to, key=to); " + WEEK, ["Helo a", "Helo b"]),
+    ],
+)  # fmt: skip
+def test_a_run_goes_on_if_a_mail_that_it_has_sent_is_reworded(shop, old, new, effects):
+    shop.deploy(old)
+    shop.deploy(new, days=14)
+    assert (shop.run.state, shop.effects) == (State.COMPLETED, effects)
+
+
+def test_a_run_goes_on_if_a_setting_in_a_sent_mail_changes(shop):
+    body = f"await flow.do(mail, SUBJECT); {WEEK}"
+    shop.deploy(body, "SUBJECT = 'Helo'")
+    shop.deploy(body, "SUBJECT = 'Hello'", days=7)
+    assert (shop.run.state, shop.effects) == (State.COMPLETED, ["Helo"])
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        (sent("Hello", "Bye"), sent("Bye")),
+        (sent("Hello", "Bye"), sent("Bye", "Come back")),
+        (sent("Hello", "Bye"), sent("Bye", "Hello")),
+        (sent("Bye"), sent("Hello", "Bye")),
+        (looped("Hello", "Bye"), looped("Bye")),
+        (f"await flow.do(quote, 1); {WEEK}", f"await flow.do(quote, 2); {WEEK}"),
+        (f"await flow.do(mail, 'a', undo=mail); {WEEK}", f"await flow.do(mail, 'b', undo=mail); {WEEK}"),
+        (f"await flow.do(mail, 'a', undo=mail); {WEEK}", f"await flow.do(mail, 'b'); {WEEK}"),
+        (f"await flow.do(mail, str(uuid4())); {WEEK}",) * 2,
+    ],
+)
+def test_a_run_is_stuck_if_a_step_with_other_arguments_may_be_another_or_may_matter(shop, old, new):
+    shop.deploy(old)
+    before = [*shop.effects]
+    shop.deploy(new, days=7)
+    assert (shop.run.state, shop.effects) == (State.STUCK, before)
+    assert "was called with other arguments" in shop.run.stuck
+
+
+def test_an_operator_accepts_all_changed_steps_at_once_but_no_later_change(shop):
+    shop.deploy(looped("Helo", "Remindr", "By", "End"), days=7)
+    shop.deploy(looped("Hello", "Reminder", "Bye", "End"), days=7)
+    shop.retry()
+    assert "Further changed steps: 1." in shop.run.stuck
+    shop.retry(accepts=True)
+    assert (shop.run.state, shop.effects) == (State.RUNNING, ["Helo", "Remindr", "Bye"])
+    shop.deploy(looped("Reminder", "Bye", "End"), days=7)
+    assert shop.run.stuck.startswith("Step mail was called with other arguments")
+
+
+def test_an_accepted_change_of_a_step_is_not_yet_that_of_its_undo(shop):
+    body = f"await flow.do(quote, CENTS, undo=charge); {WEEK}; raise Refuse('no')"
+    shop.deploy(body, "CENTS = 1")
+    shop.deploy(body, "CENTS = 2", days=7)
+    shop.retry(accepts=True)
+    assert ("the undo of quote has other arguments" in shop.run.stuck, shop.effects) == (True, [])
+    shop.retry(accepts=True)
+    assert (shop.run.state, shop.effects) == (State.COMPENSATED, [2])
+
+
+TRIAL = "await flow.sleep(30 * DAY); await flow.do(charge, 5_000)"
+IN_A_HELPER = "async def steps():;     {}; await steps()"
+
+
+def in_a_helper(body):
+    return IN_A_HELPER.format(body.replace("; ", ";     "))
+
+
+@pytest.mark.parametrize("written", [str, in_a_helper])
+@pytest.mark.parametrize(
+    ("day", "new", "effects"),
+    [
+        (1, TRIAL.replace("30", "45"), [5_000]),
+        (1, f"{TRIAL}; await flow.sleep(5); await flow.do(charge, 300)", [5_000, 300]),
+        (1, TRIAL.replace("; ", "; await flow.do(charge, 300); "), [300, 5_000]),
+        (1, "if DAY:;     await flow.sleep(45 * DAY); else:;     " + TRIAL, [5_000]),
+        (30, TRIAL.replace("5_000", "4_000"), [4_000]),
+        (30, TRIAL.replace("30", "45").replace("5_000", "4_000") + "; await flow.sleep(5); await flow.do(charge, 3)",
+         [4_000, 3]),
+    ],
+)  # fmt: skip
+def test_changed_lengths_mended_arguments_and_appended_steps_need_no_version(shop, written, day, new, effects):
+    shop.deploy(written(TRIAL), "is_down = True", days=day)
+    shop.deploy(written(new), days=31 - day)
+    assert (shop.run.state, shop.effects) == (State.COMPLETED, effects)
+
+
+def test_one_of_two_equal_sleeps_may_get_another_length(shop):
+    shop.deploy(f"{WEEK}; {WEEK}")
+    shop.deploy(f"await flow.sleep(DAY); {WEEK}", days=14)
+    assert shop.run.state is State.COMPLETED
+
+
+@pytest.mark.parametrize("written", [str, in_a_helper])
+@pytest.mark.parametrize(
+    ("day", "new"),
+    [(1, f"await flow.sleep(5); {TRIAL}"), (30, TRIAL.replace("; ", "; await flow.do(charge, 300); "))],
+)
+def test_an_inserted_step_does_not_make_a_begun_one_happen_again_unless_that_is_accepted(shop, written, day, new):
+    shop.deploy(written(TRIAL), "is_down = True", days=day)
+    shop.deploy(written(new), days=31 - day)
+    assert ("shifted the steps" in shop.run.stuck, 5_000 in shop.effects) == (True, False)
+    for _ in range(2):
+        shop.retry(accepts=True)
+    shop.advance(31)
+    assert shop.effects.count(5_000) == 1
+
+
+def test_a_removed_sleep_does_not_shorten_the_next(shop):
+    shop.deploy(f"await flow.sleep(60); {TRIAL}")
+    shop.deploy(TRIAL, days=1)
+    assert ("shifted the steps" in shop.run.stuck, shop.effects) == (True, [])
+
+
+def test_a_run_from_before_call_sites_takes_other_lengths_and_needs_an_operator_for_other_words(shop, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr("ropewalk.coordination.workflows.service.VERSION", 14)
+        shop.deploy(sent("Helo"))
+    assert not any(each.call_site or each.length_ns for each in entries_of(shop))
+    shop.deploy("await flow.do(mail, 'Hello'); await flow.sleep(DAY)", days=7)
+    assert shop.run.state is State.STUCK
+    shop.retry(accepts=True)
+    assert (shop.run.state, shop.effects) == (State.COMPLETED, ["Helo"])
+
+
+def entries_of(shop):
+    return answer(state_of(shop.test), GetJournal("trial:7")).entries[::-1]
+
+
+STORED = (
+    "8ca474797065a5656e747279a66e756d62657202a477686174a4646f6e65a473746570a46d61696ca774696d655f6e73cf18f7ea9eb72e65"
+    "70a576616c7565c405c16e756c6ca6646967657374c4084ed68cc56af9fedca3776879a0a377686fa0a66265666f7265ae747269616c3a37"
+    "0a73746172740aaa72657065617461626c65c3a963616c6c5f73697465c40a00023ea2d9465ad779cb",
+    "8ca474797065a5656e747279a66e756d62657203a477686174a8736c656570696e67a473746570a5736c656570a774696d655f6e73cf18f7"
+    "ea9eb72e6570a576616c7565c400a6646967657374c400a3776879a0a377686fa0a66265666f7265b0747269616c3a370a656e640a6d6169"
+    "6ca963616c6c5f73697465c4060002d754e678a96c656e6774685f6e73cf0002260ff9290000",
+)
+"""The entries of a mail and a sleep in version 15 of the journal."""
+
+
+def test_the_stored_form_of_call_sites_and_lengths_stays(shop):
+    shop.deploy(looped("Hello") + "; await flow.do(mail, 'Bye')")
+    mailed, sleeping = (decode_value(bytes.fromhex(each), Entry) for each in STORED)
+    assert [each.call_site for each in entries_of(shop)[1:]] == [mailed.call_site, sleeping.call_site]
+    assert (CallSite.decoded(mailed.call_site)[:2], sleeping.length_ns) == ((0, Nesting.LOOP), 7 * 86_400 * 10**9)
