@@ -282,6 +282,9 @@ class Application:
             self._log_cause(request, error.__cause__)
         if isinstance(error, Problem) and error.more.get("documentation") == "/docs":
             error.more = {**error.more, "documentation": service_link(request.scope, "/docs")}
+        if isinstance(error, Problem) and error.more_for is not None:
+            more = error.more | error.more_for(request)
+            error = Problem(error.status, error.name, str(error), more=more, headers=error.headers)
         return _with_headers(told(error), error)
 
     def _log_cause(self, request: Request, cause: BaseException) -> None:

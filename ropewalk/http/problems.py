@@ -10,12 +10,13 @@ Checked by: tests/http/test_edge.py
 """
 
 import math
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from http import HTTPStatus
 from typing import Any, Final
 from urllib.parse import quote
 
 import msgspec
+from starlette.requests import Request
 from starlette.responses import Response
 
 from ropewalk.core.refusals import Refused
@@ -31,6 +32,9 @@ INTERNAL_ERROR: Final = "internal_error"
 REFUSAL: Final = "refusal"
 """The member that marks a problem as an app's refusal, whatever its name and status. It holds the app's status."""
 
+REFUSAL_CLASS: Final = "refusal_class"
+"""The member with the subclass of an app's refusal. Only Ropewalk's own clients get it."""
+
 ERROR_RESPONSE: Final = "ropewalk.error_response"
 """The ASGI scope key for the function that logs and formats an error, given its operation and request."""
 
@@ -45,6 +49,9 @@ _TITLES: Final = {
 
 class Problem(Rejected):
     """A `Rejected` with an HTTP status. `name` is a machine-readable code; `more` holds extra members."""
+
+    more_for: Callable[[Request], dict[str, object]] | None = None
+    """Returns further members, which depend on the caller."""
 
     def __init__(
         self,

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from ropewalk.app.database.refusal_classes import refusal_from, refusal_json
 from ropewalk.app.errors import Refuse
 from ropewalk.core.callers import Caller
 from ropewalk.core.limits import DEADLINE_DEFAULT_S
@@ -151,7 +152,7 @@ def encode_query(
 
 def refusal(refuse: Refuse) -> bytes:
     """Encode a refusal as a reply."""
-    return _REFUSAL + msgspec.json.encode((refuse.code, refuse.detail, refuse.status))
+    return _REFUSAL + refusal_json(refuse)
 
 
 def later(reason: str) -> bytes:
@@ -188,7 +189,7 @@ def value_in(reply: bytes) -> bytes:
     if reply.startswith(RESULT):
         return reply[1:].rstrip(BLANKS).lstrip()
     check_accepted(reply)
-    raise Refuse(*msgspec.json.decode(reply[1:], type=tuple[str, str, int]))
+    raise refusal_from(reply[1:])
 
 
 BLANKS: Final = b"\t\n\r"

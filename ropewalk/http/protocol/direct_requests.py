@@ -23,6 +23,7 @@ from ropewalk.errors import OutcomeUnknown, RopewalkError
 from ropewalk.http.authorization import RECEIVED, VERIFIED, WHO, WITHHELD
 from ropewalk.http.cross_site import BROWSER_HEADERS
 from ropewalk.http.host_check import HostCheck
+from ropewalk.http.problems import Problem
 from ropewalk.http.protocol.request_cycle import INVALID_IN_VALUE
 from ropewalk.http.public_urls import BELOW
 from ropewalk.http.requests import deadline_s_of, priority_of
@@ -277,6 +278,8 @@ class DirectBatch(msgspec.Struct):
         self._respond(partition, outcomes)
 
     def _failure(self, request: DirectRequest, error: Exception) -> DirectResponse:
+        if isinstance(error, Problem) and error.more_for:
+            return request, *_error_response(request, error)
         if (key := (id(error), request.route, request.headers.get(b"accept"))) not in self._failures:
             self._failures[key] = error, *_error_response(request, error)
         return request, *self._failures[key][1:]
@@ -295,6 +298,9 @@ def _error_response(request: DirectRequest, error: Exception) -> tuple[int, byte
     route, http = request.route, HttpRequest(request.scope())
     if route.below:
         http.scope[BELOW] = route.below
+    # The new scope has no caller until it is admitted.
+    if isinstance(error, Problem) and error.more_for and route.admits and not route.admits(http.scope):
+        error.more_for = None
     try:
         response = route.error_response(http, error)
     except Exception as mistake:  # noqa: BLE001 - a service's problem may not be encodable

@@ -40,6 +40,8 @@ from ropewalk.core.old_marks import has_row_marks
 _ALIKE: Final = (*NATIVE, Decimal, date, datetime, UUID, Literal, UnionType)
 """The types that Pydantic and msgspec encode alike."""
 
+_ZONED: Final = f'"{TAG}":"zoned"'.encode()
+
 
 class ResultCodec:
     """The results of one return type. Both directions raise one of `INVALID`."""
@@ -110,6 +112,15 @@ class ResultCodec:
             return codec.exact.dump_stored(codec.exact.validated_copy(result))
         return self.encode(result)
 
+    def with_zones(self, json: bytes, result: object) -> bytes:
+        """Return a result's JSON for a step: as a row, if it has time zones. It gains nothing but their names."""
+        if has_named_zone(result):
+            exact = self.codec.exact
+            with suppress(*INVALID):
+                public, whole = (decode_exactly(exact.dump(each)) for each in (self.decode(json), result))
+                return exact.dump_stored(exact.load(msgspec.json.encode(_zoned(public, whole))))
+        return json
+
     def decode_whole(self, json: bytes) -> Any:
         """Return the value of `encode_whole`."""
         return self.codec.exact.load(json) if json.endswith(MARK) else self.decode(json)
@@ -145,6 +156,9 @@ class ResultCodec:
         """Return the result of a command or query as that of a step, given its reply's prefix."""
         if has_row_marks(json):
             return Stamped(json, b"")
+        if self.may_have_zones and _ZONED in json:
+            # HTTP has dropped the mark of `with_zones`.
+            json = json.rstrip() + MARK
         result = self.stamped(json, is_step=True)
         if not (prefix and result.stamp):
             return result
@@ -223,6 +237,11 @@ class ResultCodec:
         return Declared.of_codec(self._code, self.codec, self._function)
 
     @cached_property
+    def may_have_zones(self) -> bool:
+        """True if the return type declares a datetime."""
+        return any(each.cls is datetime for each in self.codec.exact.forms)
+
+    @cached_property
     def encodings(self) -> list[Encoded]:
         """The encodings that a result may need. Inside `Any`, it may have the row of any table."""
         tables = self._code.tables.values() if self.codec.has_any else ()
@@ -265,6 +284,17 @@ def _agree(one: Any, other: Any) -> bool:
     if type(one) is type(other) is list:
         return len(one) == len(other) and all(map(_agree, one, other))
     return bool(one == other)
+
+
+def _zoned(public: Any, whole: Any) -> Any:
+    """Return JSON data with the zone of each time that is the same in the `whole` result."""
+    if type(whole) is dict and whole.get(TAG) == "zoned" and type(public) is str:
+        return whole if datetime.fromisoformat(public) == datetime.fromisoformat(whole[VALUE]) else public
+    if type(public) is type(whole) is dict:
+        return {name: _zoned(each, whole.get(name)) for name, each in public.items()}
+    if type(public) is type(whole) is list and len(public) == len(whole):
+        return list(map(_zoned, public, whole))
+    return public
 
 
 def _set_fields(value: Any) -> list[set[str] | None]:

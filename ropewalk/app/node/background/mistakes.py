@@ -1,7 +1,7 @@
 """Tells Ropewalk's refusal of a mistake in an app's code from a business decision. Only the latter undoes a run.
 
-A refusal is stored and sent as its code, detail and status, so nothing else is known about it. An app's own refusal
-with one of these codes has the status 409, unless it asks for Ropewalk's.
+Only a refusal's code, detail and status tell them apart. An app's own refusal with one of these codes has the status
+409, unless it asks for Ropewalk's.
 
 Checked by: tests/app/node/effects/test_mistakes.py
 """

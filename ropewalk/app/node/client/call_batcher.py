@@ -29,6 +29,7 @@ from ropewalk.app.callables.calls.contracts import HEADER_CHARS_MAX
 from ropewalk.app.callables.calls.functions import Function, Options
 from ropewalk.app.callables.jobs import QueuedFunction
 from ropewalk.app.database.messages import RESULT, Call, refusal
+from ropewalk.app.database.refusal_classes import Subclass, with_subclass
 from ropewalk.app.errors import Refuse
 from ropewalk.app.node.client.leader_map import ANYWHERE, Destination, LeaderMap
 from ropewalk.app.node.serving.call_batch_routes import (
@@ -44,7 +45,7 @@ from ropewalk.host.linger import Linger
 from ropewalk.host.tasks import Tasks
 from ropewalk.http.clients.transport import TARGET_SILENT_S, FirstAttempt, HttpRequest, error_of
 from ropewalk.http.clients.worker_identity import WORKER
-from ropewalk.http.problems import REFUSAL, Problem
+from ropewalk.http.problems import REFUSAL, REFUSAL_CLASS, Problem
 from ropewalk.http.request_coalescing import DEADLINE_LEAST_S, GATHER_S
 from ropewalk.net.resilience.client import Client
 from ropewalk.net.resilience.deadlines import Deadline
@@ -389,7 +390,10 @@ def refusal_in(error: Rejected) -> Answer | None:
         return None
     # A missing permission is a refusal in `app.test()` too, so that one `except Refuse` serves both.
     status = error.more.get(REFUSAL, int(error.status) if error.name == "may_not" else None)
-    return (refusal(Refuse(error.name, str(error), status)), "") if isinstance(status, int) else None
+    if not isinstance(status, int):
+        return None
+    subclass = msgspec.convert(error.more.get(REFUSAL_CLASS), Subclass | None)
+    return with_subclass(refusal(Refuse(error.name, str(error), status)), subclass), ""
 
 
 def _header_of(stamps: Mapping[str, str]) -> str:

@@ -35,6 +35,7 @@ from ropewalk.app.database.messages import (
     encode_query,
     value_in,
 )
+from ropewalk.app.database.refusal_classes import subclass_of
 from ropewalk.app.database.transactions.step_replies import Run
 from ropewalk.app.errors import Refuse
 from ropewalk.app.node.live.event_stream import EVENT_STREAM, stream_response, until_revoked, wants_stream
@@ -46,6 +47,7 @@ from ropewalk.app.node.serving.schemas import (
     response_schema,
     result_member,
 )
+from ropewalk.app.node.serving.shown_refusals import subclass_members
 from ropewalk.app.node.serving.url_arguments import ALL_AS_JSON, arguments_in_url, check_not_in_url
 from ropewalk.core.callers import Caller
 from ropewalk.core.machine import NO_ID
@@ -91,7 +93,10 @@ def path_of(function: Function[Any, Any]) -> str:
 def problem_of(refusal: Refuse) -> Problem:
     """Return a refusal as an HTTP problem. An unregistered status is sent as 400, as RFC 9110 reads it."""
     status = next((each for each in HTTPStatus if each == refusal.status), HTTPStatus.BAD_REQUEST)
-    return Problem(status, refusal.code, refusal.detail, more={REFUSAL: refusal.status, "code": refusal.code})
+    problem = Problem(status, refusal.code, refusal.detail, more={REFUSAL: refusal.status, "code": refusal.code})
+    if (subclass := subclass_of(refusal)) is not None:
+        problem.more_for = partial(subclass_members, subclass)
+    return problem
 
 
 def error_response(error: RopewalkError) -> Response:

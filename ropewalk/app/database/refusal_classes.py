@@ -1,0 +1,132 @@
+"""A refusal as JSON, with the user's subclass of `Refuse` and its attributes, so that `except OutOfStock` matches.
+
+    ["out_of_stock","No tea is left.",409→·→→·→→·…]
+
+The blanks after the status are the bits of a `Subclass`, as spaces and tabs. Replies, results of jobs and journals
+store this array, and nodes of every release decode it as three items. So those of 0.10.0 read a plain `Refuse`.
+
+Promise:    this form is stored. No code of the subclass runs when it is restored, and no module is imported.
+Checked by: tests/app/test_refusal_classes.py
+"""
+
+import sys
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import cache
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from ropewalk.app.errors import Refuse
+
+if TYPE_CHECKING:
+    from ropewalk.app.database.rows.codec import RowCodec
+
+ATTRIBUTES_BYTES_MAX: Final = 8_192
+"""The size of the attributes that a refusal keeps. Their stored form is eight times as long."""
+
+_BLANKS: Final = b" \t"
+_TO_BLANKS: Final = bytes.maketrans(b"01", _BLANKS)
+_TO_DIGITS: Final = bytes.maketrans(_BLANKS, b"01")
+
+_UNDEFINED: Final = "_undefined_subclass"
+"""The attribute in which a plain `Refuse` passes on a subclass that this process lacks."""
+
+_NOT_KEPT: Final = frozenset({"code", "detail", "status", "__notes__"})
+
+
+class Subclass(msgspec.Struct, frozen=True, array_like=True):
+    """The class of a refusal, and its attributes in the form of a row's `Any` fields."""
+
+    module: str
+    name: str
+    attributes: dict[str, str] = {}
+
+
+def refusal_json(error: Refuse, detail_chars_max: int | None = None) -> bytes:
+    """Encode a refusal."""
+    json = msgspec.json.encode((error.code, error.detail[:detail_chars_max], error.status))
+    return with_subclass(json, subclass_of(error))
+
+
+def refusal_from(json: bytes) -> Refuse:
+    """Decode a refusal."""
+    plain, subclass = split_subclass(json)
+    error = Refuse(*msgspec.json.decode(plain, type=tuple[str, str, int]))
+    return error if subclass is None else _as_subclass(error, subclass)
+
+
+def with_subclass(plain: bytes, subclass: Subclass | None) -> bytes:
+    """Add a subclass to a text that ends in the JSON of a plain refusal."""
+    if subclass is None:
+        return plain
+    bits = f"{int.from_bytes(msgspec.json.encode(subclass)):b}".encode()
+    return plain[:-1] + bits.translate(_TO_BLANKS) + b"]"
+
+
+def split_subclass(json: bytes) -> tuple[bytes, Subclass | None]:
+    """Return the arguments of `with_subclass` for its result."""
+    items = json.rstrip()[:-1]
+    plain = items.rstrip(_BLANKS)
+    if not (blanks := items[len(plain) :]):
+        return json, None
+    encoded = int(blanks.translate(_TO_DIGITS), 2).to_bytes((len(blanks) + 7) // 8)
+    return plain + b"]", msgspec.json.decode(encoded, type=Subclass)
+
+
+def subclass_of(error: Refuse) -> Subclass | None:
+    """Return a refusal's class with the attributes that can be stored, or None if the class is Ropewalk's."""
+    cls = type(error)
+    if cls.__module__.startswith("ropewalk.app."):
+        undefined: Subclass | None = vars(error).get(_UNDEFINED)
+        return undefined
+    attributes, room = {}, ATTRIBUTES_BYTES_MAX
+    for name, value in vars(error).items():
+        if name not in _NOT_KEPT:
+            # An attribute may hold anything, such as a connection. The refusal counts all the same.
+            with suppress(Exception):
+                if len(json := _codec().dump_stored(value)) + len(name) <= room:
+                    attributes[name] = json.decode()
+                    room -= len(json) + len(name)
+    return Subclass(cls.__module__, cls.__qualname__, attributes)
+
+
+def _as_subclass(plain: Refuse, subclass: Subclass) -> Refuse:
+    """Return a plain refusal as an instance of its subclass, if this process has defined that."""
+    if (cls := _defined_class(subclass)) is None:
+        vars(plain)[_UNDEFINED] = subclass
+        return plain
+    error = Refuse.__new__(cls, *plain.args)
+    for name, json in subclass.attributes.items():
+        # A deploy may have changed or removed the value's class.
+        with suppress(Exception):
+            vars(error)[name] = _codec().load(json.encode())
+    vars(error).update(vars(plain))
+    return error
+
+
+def _defined_class(subclass: Subclass) -> type[Refuse] | None:
+    """Return the class with a name in its module, or in the only module that has one: a script's may differ."""
+    found: object = sys.modules.get(subclass.module)
+    for name in subclass.name.split("."):
+        found = getattr(found, name, None)
+    if isinstance(found, type) and issubclass(found, Refuse):
+        return found
+    # Of the classes that a function has defined, the newest counts.
+    namesakes = {cls.__module__: cls for cls in _subclasses(Refuse) if cls.__qualname__ == subclass.name}
+    if len(namesakes) == 1:
+        return namesakes.popitem()[1]
+    return namesakes.get(subclass.module)
+
+
+def _subclasses(base: type[Refuse]) -> Iterator[type[Refuse]]:
+    for cls in base.__subclasses__():
+        yield cls
+        yield from _subclasses(cls)
+
+
+@cache
+def _codec() -> "RowCodec":
+    from ropewalk.app.database.rows.codec import RowCodec
+
+    return RowCodec(Any)
