@@ -91,7 +91,7 @@ async def test_over_http_only_a_python_caller_gets_the_class_and_only_a_worker_i
                 assert await asyncio.gather(*(sku_from("command") for _ in range(9))) == [sku] * 9
         started = await site.http.post("/job-runs/job", headers=headers)
         ended = await site.http.post(
-            "/job-runs/job/result", json={"id": started.json()["id"], "wait_s": 9}, headers=headers
+            "/job-runs/job/result", json={"id": started.json()["answer"], "wait_s": 5}, headers=headers
         )
         refused = await site.http.post("/commands/command", headers=headers)
         assert '["out_of_stock","None is left.",409]' in ended.text
