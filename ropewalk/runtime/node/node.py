@@ -85,6 +85,7 @@ from ropewalk.runtime.service.extensions import (
     NOTE_BACKUP,
     ON_EVERY_NODE,
     PLAN,
+    PROCESS_TASK,
     READ_DECIDED,
     RELEASE_TIMERS,
     RPC_SERVER,
@@ -462,6 +463,8 @@ class _Process:
                 yield _follow(node, follower, self.closing, is_shared=self._switchboard is not None)
             for task in filter(None, (LEADER_TASK.of(node.service), *ADDED_LEADER_TASKS.of(node.service))):
                 yield _supervise(node, partial(task, node), self.closing, is_shared=self._switchboard is not None)
+            if (own_task := PROCESS_TASK.of(node.service)) is not None:
+                yield _supervise(node, partial(own_task, node), self.closing, is_shared=False)
 
     def workers(self) -> Iterator[Coroutine[object, object, None]]:
         """Yield the supervised tasks that companions run on every node."""

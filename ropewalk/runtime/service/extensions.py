@@ -208,6 +208,11 @@ ADDED_LEADER_TASKS: Final = ExtensionKey[tuple[Callable[[Any], Coroutine[Any, An
 )
 """Tasks like `LEADER_TASK` that a node's options add. Each fails and restarts on its own."""
 
+PROCESS_TASK: Final = ExtensionKey[Callable[[Any], Coroutine[Any, Any, None]] | None](
+    "ropewalk.process_task", default=None
+)
+"""A task like `LEADER_TASK` that runs in each process, for the partitions that it leads."""
+
 AFTER_ARCHIVE: Final = ExtensionKey[Callable[[Any, int], Awaitable[None]] | None](
     "ropewalk.after_archive", default=None
 )

@@ -6,7 +6,7 @@ A function judges each row once, as it was stored, so it sees its own writes.
 
 Promise:    no command or query sees a stored row that has expired by its `App.now`.
 Not given:  the same for exports, mirrors and the console, which show the stored rows; or during the holds of
-            `timer_hold` and `link_gate`.
+            `timer_hold`, `link_gate` and `event_gate`.
 Checked by: tests/app/database/constraints/test_late_timers.py, test_model.py, test_large_cascades.py
 """
 

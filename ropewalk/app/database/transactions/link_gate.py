@@ -18,6 +18,7 @@ import msgspec
 
 from ropewalk.app.database.store.overlay import Overlay, Readable
 from ropewalk.app.database.store.schema import BROKEN_TABLES, LINK_GATE, TIMER_HOLD
+from ropewalk.app.database.transactions.event_gate import outlives_for_events
 from ropewalk.app.database.transactions.seeds import time_of
 from ropewalk.app.database.transactions.transaction import Deferred, Transaction
 from ropewalk.app.errors import Refuse
@@ -168,7 +169,7 @@ def queue_time_ns(transaction: Transaction) -> int:
 def outlives(transaction: Transaction, until_ns: int) -> bool:
     """Return True if a function still sees a row whose time has passed. Raises Deferred if that is undecided."""
     if (gate := _holding_gate(transaction)) is None or until_ns <= gate.time_ns:
-        return False
+        return outlives_for_events(transaction, until_ns)
     if gate.is_agreed and time_of(transaction.seed):
         return True
     raise Deferred("A row has expired while the link is behind, and earlier calls may still wait in PostgreSQL.")

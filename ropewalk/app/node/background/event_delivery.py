@@ -104,8 +104,12 @@ class _AppSubscription(Subscription):
 
     async def processed(self) -> None:
         handlers = [each.name for (source, _), each in self.code.handlers.items() if source == self.name]
-        self._done_ns = await wait_for_inbox(cast(Node, self.own), handlers, self._done_ns, self._note_progress)
-        await self.backpressure.wait()
+        with self.progress.handling():
+            self._done_ns = await wait_for_inbox(cast(Node, self.own), handlers, self._done_ns, self._note_progress)
+            await self.backpressure.wait()
+
+    def note_backlog(self) -> None:
+        self.progress.note_backlog()
 
     def _note_progress(self) -> None:
         for committer in self.committers.values():

@@ -1,7 +1,8 @@
 """The progress of an app's subscriptions, for timeouts that must not overtake the events that wait at a source.
 
 A timeout asks whether all events that were published before it have been handled. The subscription then reads the
-ends of its source's logs, and waits for them. Nothing is asked of a source while no timeout is due.
+ends of its source's logs, and waits for them. Timers ask through `event_catch_up`, and only while the subscription
+may be behind.
 
 Promise:    timeouts wait at most `WAIT_MAX_S` for a backlog, and `_SILENCE_MAX_S` for a source that doesn't answer.
 Not given:  a wait for a log whose delivery is refused, or for an event that is a dead letter.
@@ -36,6 +37,7 @@ _SILENCE_MAX_S: Final = 10.0
 _CURRENT_S: Final = 5.0
 """A subscription that reaches its source's ends this quickly has no backlog."""
 
+_SLOW_PAGE_S: Final = 0.5
 _AGAIN_S: Final = 1.0
 _PAUSES_S: Final = (0.002, 0.01, 0.05, 0.2)
 
@@ -43,8 +45,8 @@ _PAUSES_S: Final = (0.002, 0.01, 0.05, 0.2)
 class EventProgress:
     """One subscription's answer to timeouts. All times are the event loop's."""
 
-    def __init__(self, app: str, source: str) -> None:
-        self._app, self._source = app, source
+    def __init__(self, app: str, source: str, may_be_behind: asyncio.Event) -> None:
+        self._app, self._source, self._may_be_behind = app, source, may_be_behind
         self._now_s = asyncio.get_running_loop().time
         self._is_asked = asyncio.Event()
         self._current_s = -math.inf
@@ -68,11 +70,25 @@ class EventProgress:
             return False
         return True
 
+    def note_backlog(self) -> None:
+        """Take note that the subscription may no longer be current."""
+        self._may_be_behind.set()
+
+    @contextmanager
+    def handling(self) -> Iterator[None]:
+        """Note a backlog if the block, which waits for a page's handlers, takes long."""
+        timer = asyncio.get_running_loop().call_later(_SLOW_PAGE_S, self.note_backlog)
+        try:
+            yield
+        finally:
+            timer.cancel()
+
     async def run(
         self, read_ends: Callable[[], Awaitable[Ends]], handle: Callable[[Ends], Awaitable[None]]
     ) -> NoReturn:
         """Catch up whenever a timeout asks, for as long as the source is connected."""
         self._note_answer()
+        self.note_backlog()
         try:
             while True:
                 await self._is_asked.wait()
@@ -82,6 +98,7 @@ class EventProgress:
                     await asyncio.sleep(_AGAIN_S)
         finally:
             self._note_silence()
+            self.note_backlog()
 
     async def _catch_up(
         self, read_ends: Callable[[], Awaitable[Ends]], handle: Callable[[Ends], Awaitable[None]]
@@ -123,13 +140,20 @@ class EventProgress:
 _PROGRESS: Final = WeakKeyDictionary[LocalPartition, list[EventProgress]]()
 """The subscriptions that run on the leader of an app's first partition."""
 
+_BACKLOGS: Final = WeakKeyDictionary[Node, asyncio.Event]()
+
+
+def backlog_signal(node: Node) -> asyncio.Event:
+    """Return the event that is set when one of an app's subscriptions may have fallen behind."""
+    return _BACKLOGS.setdefault(node, asyncio.Event())
+
 
 @contextmanager
 def tracking_progress(node: Node, source: str) -> Iterator[EventProgress]:
     """Yield the progress of a subscription, for which timeouts wait until the block ends."""
     replica = replica_of(node.partitions[0])
     running = [] if replica is None else _PROGRESS.setdefault(replica, [])
-    running.append(progress := EventProgress(node.name, source))
+    running.append(progress := EventProgress(node.name, source, backlog_signal(node)))
     try:
         yield progress
     finally:
@@ -141,8 +165,11 @@ def source_count(code: Registry) -> int:
     return len(code.sources) + len(code.topics)
 
 
-async def wait_for_events(apps: Sequence[Node]) -> None:
-    """Wait until some apps have handled the events that their sources have. Raises NotAccepted without a leader."""
+async def wait_for_events(apps: Sequence[Node]) -> bool:
+    """Wait until some apps have handled the events that their sources have, and return False if that takes too long.
+
+    Raises NotAccepted without a leader.
+    """
     now_s = asyncio.get_running_loop().time
     began_s = now_s()
     for app in apps:
@@ -151,6 +178,7 @@ async def wait_for_events(apps: Sequence[Node]) -> None:
             if await _MAY_TIME_OUT.of(app.partitions[0], waited_s, on_leader=True):
                 break
             await asyncio.sleep(next(pauses_s))
+    return now_s() - began_s < WAIT_MAX_S
 
 
 async def _may_time_out(replica: LocalPartition, waited_s: float) -> bool:

@@ -28,10 +28,13 @@ async def deliver_messages(code: Registry, source: TopicSource, node: Node) -> N
         nonlocal done_ns
         if not done_ns:
             positions.marks |= (await read_positions(inbox)).marks
-        done_ns = await wait_for_inbox(node, handlers, done_ns)
-        await backpressure.wait()
+        with progress.handling():
+            done_ns = await wait_for_inbox(node, handlers, done_ns)
+            await backpressure.wait()
 
     async def fetched(messages: Sequence[KafkaMessage]) -> None:
+        if len(messages) >= backpressure.page_limit:
+            progress.note_backlog()
         if any(map(router.may_skip, messages)):
             router.expect(await announced_kinds(code, inbox))
 

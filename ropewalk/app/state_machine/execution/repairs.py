@@ -25,6 +25,7 @@ from ropewalk.app.database.store.overlay import Readable
 from ropewalk.app.database.store.schema import SCHEMA, decode_schema
 from ropewalk.app.database.store.version_store import VersionStore
 from ropewalk.app.database.transactions.deletions import CASCADE
+from ropewalk.app.database.transactions.event_gate import MOVE_EVENT_GATE, move_event_gate
 from ropewalk.app.database.transactions.expiry import EXPIRE, OF_JOURNAL, continue_deletion, expire
 from ropewalk.app.database.transactions.history import row_in
 from ropewalk.app.database.transactions.inbox import INBOX, dispatch
@@ -211,6 +212,7 @@ BUILT_IN: Final = {
     RESUME_TIMERS: BuiltInCommand(resume_timers, "the resumption of timers"),
     SWEEP_REPLIES: BuiltInCommand(sweep_replies, "the sweep of replies"),
     SET_GATE: BuiltInCommand(set_gate, "the link"),
+    MOVE_EVENT_GATE: BuiltInCommand(move_event_gate, "a subscription"),
     BEGIN_SPLIT: BuiltInCommand(begin_split, "a split"),
     CANCEL_SPLIT: BuiltInCommand(cancel_split, "the cancellation of a split"),
 }

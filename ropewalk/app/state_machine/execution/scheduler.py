@@ -34,11 +34,13 @@ from ropewalk.app.database.limits import ENQUEUED_AT_ONCE, WAITING_COMMANDS_MAX
 from ropewalk.app.database.messages import Call
 from ropewalk.app.database.store.overlay import Overlay, Readable
 from ropewalk.app.database.store.schema import ISOLATION, LOCKING_END, PARKED, QUEUE, QUEUE_END, WAITING
+from ropewalk.app.database.transactions.expiry import EXPIRE
 from ropewalk.app.database.transactions.inbox import ORDERED
 from ropewalk.app.database.transactions.queue import ENQUEUED, RETRY_NS, ParkedCommands, due_ns_of, first_key
 from ropewalk.app.database.transactions.retry_permits import FailedCall
 from ropewalk.app.state_machine.execution.crash_loops import Isolation, IsolationStep, next_step
 from ropewalk.app.state_machine.execution.timer_reruns import TimerReruns
+from ropewalk.app.state_machine.followed_tables.messages import is_linked_command
 from ropewalk.app.state_machine.spanning_locks.leases import WaitingCommand
 
 _PAGES_MAX: Final = 16
@@ -74,7 +76,7 @@ class QueueTask(msgspec.Struct, eq=False):
     after: WaitingCommand | None = None
     idempotency_key: str = ""
     is_undelayed: bool = False
-    """True if it is known to have been enqueued with a key and no delay."""
+    """True if it is known to have been enqueued with no delay: with a key, or in an app with subscriptions."""
     failed: FailedCall | None = None
     """Its earlier failure, if it was a dead letter."""
     failure: FailedCall | None = None
@@ -111,6 +113,8 @@ class QueueScheduler:
     page_size = ENQUEUED_AT_ONCE
     held_ns: int | None = None
     """While this is set, no later command is due: see `transactions.link_gate`."""
+    events_ns: int | None = None
+    """While this is set, later timers are deferred: see `transactions.event_gate`."""
 
     def __init__(self, applied: Readable, queue_start: bytes, *, is_new_term: bool, time_ns: int) -> None:
         self._cursor = queue_start or QUEUE_END
@@ -275,7 +279,7 @@ class QueueScheduler:
         record.store.writes[ISOLATION] = b"" if after is None else msgspec.msgpack.encode(after)
 
     def _begin(self, record: ScheduledRecord, key: bytes, value: bytes | None) -> QueueTask | None:
-        """Return a row's task, or None if it is gone, is locking, or is deferred behind another entry."""
+        """Return a row's task, or None if it is gone, is locking, or is deferred behind an entry or events."""
         if not value or key in self._locking:
             return None
         enqueued = ENQUEUED.decode(value)
@@ -284,9 +288,18 @@ class QueueScheduler:
         if self._held and key.endswith(ORDERED) and not self._is_first_held(record.store, task):
             self._note_deferred(task, record.time_ns)
             return None
+        if self._awaits_events(task):
+            self.defer(task, "A subscription has yet to handle the events from before its time.", record.time_ns)
+            return None
         task.state, task.after = TaskState.RUNNING, self._last_in_lane.get(task.call.partition_key)
         task.is_fatal = self._reruns is not None and key in self._reruns.fatal
         return task
+
+    def _awaits_events(self, task: QueueTask) -> bool:
+        if self.events_ns is None or due_ns_of(task.key) <= self.events_ns or task.is_undelayed or task.failed:
+            return False
+        is_timer = task.call.name == EXPIRE or task.call.name.isidentifier()
+        return is_timer and not task.key.endswith(ORDERED) and not is_linked_command(task.key)
 
     def _is_due(self, key: bytes, time_ns: int) -> bool:
         return key != QUEUE_END and due_ns_of(key) <= (min(time_ns, self.held_ns) if self.held_ns else time_ns)

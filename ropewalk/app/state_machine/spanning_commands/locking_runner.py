@@ -39,6 +39,7 @@ from ropewalk.app.database.store.overlay import CommandOverlay
 from ropewalk.app.database.store.schema import QUEUE, SCHEMA, Schema, SchemaReport, decode_schema
 from ropewalk.app.database.transactions import queue
 from ropewalk.app.database.transactions.deletions import CASCADE
+from ropewalk.app.database.transactions.event_gate import MOVE_EVENT_GATE
 from ropewalk.app.database.transactions.expiry import EXPIRE
 from ropewalk.app.database.transactions.history import change_of, history_too_large
 from ropewalk.app.database.transactions.link_gate import SET_GATE
@@ -101,6 +102,11 @@ _RANDOM_RUNS: Final = 8
 _STAND_INS: Final = 1_024
 _LOOKUPS_PER_STAND_IN: Final = 256
 _LOCK_BYTES: Final = 64
+
+_LOCAL_COMMANDS: Final = frozenset(
+    {ERASE_DELETED, BEGIN_SPLIT, CANCEL_SPLIT, RESUME_TIMERS, SET_GATE, MOVE_EVENT_GATE, SWEEP_REPLIES}
+)
+"""The built-in commands that use only the partition which gets them."""
 
 
 class _Attempt(msgspec.Struct):
@@ -302,7 +308,7 @@ class LockingRunner:
                 command.name = call.name
                 raise self._must_wait(command, held)
         if command is None:
-            if call.name in (ERASE_DELETED, BEGIN_SPLIT, CANCEL_SPLIT, RESUME_TIMERS, SET_GATE, SWEEP_REPLIES):
+            if call.name in _LOCAL_COMMANDS:
                 return self._local.run(call, cause, caller)
             attempt = self._attempt(call, caller, None, task)
             if coordinator.is_unhindered(attempt.view, attempt.transaction.store.writes) and (

@@ -23,6 +23,7 @@ from ropewalk.app.database.store.schema import (
     COMPAT,
     COUNTS,
     DELETIONS,
+    EVENT_GATE,
     KEY_EPOCH,
     LINK_GATE,
     NO_ROUTES,
@@ -123,8 +124,8 @@ class ShareCopy(msgspec.Struct, array_like=True):
         if shares.before.partitions == 1:
             store.put(ROUTES, NO_ROUTES)
         counts = [COUNTS + prefix for prefix, rule in shares.rules.items() if rule is ShareRule.REPLICATED]
-        of_link = LINK_GATE, BROKEN_TABLES, OPEN_TRANSACTION
-        common_keys = SCHEMA, ORIGIN, COMPAT, KEY_EPOCH, ROUTES, TIMER_HOLD, DELETIONS, *of_link, *counts
+        gates = EVENT_GATE, LINK_GATE, BROKEN_TABLES, OPEN_TRANSACTION
+        common_keys = SCHEMA, ORIGIN, COMPAT, KEY_EPOCH, ROUTES, TIMER_HOLD, DELETIONS, *gates, *counts
         common = [(key, value) for key in common_keys if (value := store.get(key))]
         for prefix, moved in self.moved.items():
             store.put(COUNTS + prefix, b"%d" % (int(store.get(COUNTS + prefix) or 0) - sum(moved.values())))
