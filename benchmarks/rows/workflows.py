@@ -136,7 +136,8 @@ def run_short(setting: Setting) -> Result:
         theirs, name, threads = max((rate, name, n) for (name, n), rate in rates.items() if name and n in counts)
         details = {"runs/s": ours, "peer's runs/s": theirs, "peer's threads": threads}
         title = f"workflows: {what}, against DBOS at its best"
-        measures.append(Measure(title, "times", ours / theirs, details=details, note=name))
+        must, aim = (1.1, 2) if counts == (1,) else (None, None)
+        measures.append(Measure(title, "times", ours / theirs, must=must, aim=aim, details=details, note=name))
     return Result(measures)
 
 

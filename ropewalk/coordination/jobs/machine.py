@@ -30,6 +30,7 @@ from ropewalk.coordination.jobs.messages import (
     SplitState,
     Stamped,
 )
+from ropewalk.coordination.jobs.releases import Releases
 from ropewalk.coordination.jobs.splits import MAIL_TAG, SplitTransitions, begin_split
 from ropewalk.coordination.jobs.state import (
     HOLDS,
@@ -84,6 +85,7 @@ class JobMachine(StoreMachine, ReportingMachine):
     It also takes values of up to `VALUE_BYTES_MAX`.
     Version 9 keeps a job's `receipts`, and its `successor`. It also stores `streams`, and forgets jobs on request.
     Version 10 keeps a workflow's step, and the id of a forgotten job, for at most a day.
+    It also takes a poll's `claims`.
     """
 
     def __init__(self, name: str, store: OrderedStore, partition: int = 0) -> None:
@@ -120,6 +122,17 @@ class JobMachine(StoreMachine, ReportingMachine):
         """Return True if this partition has a paused queue with that name."""
         queue = self._catalog.queues.get(name)
         return queue is not None and queue.is_paused
+
+    def has_idle_queue(self, name: str, release: bytes) -> bool:
+        """Return True if a new job in this partition's queue would be the next for a worker of this release."""
+        queue, releases = self._catalog.queues.get(name), self._catalog.releases
+        if queue is None or queue.is_paused or queue.arrivals.count:
+            return False
+        return bool(releases and release in releases.seen and name not in releases.declined)
+
+    def releases_after(self, release: bytes) -> tuple[bytes, ...]:
+        """Return the `LeasedJob.newer` of a release for which there is an idle queue."""
+        return cast(Releases, self._catalog.releases).newer_than(release)
 
     def _suits_standing_poll(self, job: Enqueue) -> bool:
         queue = self._catalog.queues.get(job.queue)

@@ -176,6 +176,8 @@ class JobOptions(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """Since version 7: this job's own tries, or 0 for its queue's."""
     receipts: _Data = b""
     """Since version 9: the `receipts` of the failed job that this one repeats."""
+    is_resumed: bool = False
+    """Since version 10: a worker may have begun the first attempt, and so may have claimed the job: see `Poll`."""
 
 
 NO_OPTIONS: Final = JobOptions()
@@ -274,6 +276,9 @@ class Poll(msgspec.Struct, frozen=True, tag="job_poll", omit_defaults=True):
 
     A poll that `is_standing` has waited at the node, so its worker may be gone. It stops at the first job that has
     had an attempt, or has only one try.
+
+    Since version 10, it `claims` the jobs whose first attempts the worker has begun by itself. Each is added with
+    that lease, unless its id is known. Their sender must enqueue them as `is_resumed` if the worker dies first.
     """
 
     worker: Annotated[str, msgspec.Meta(max_length=limits.QUEUE_NAME_CHARS_MAX)]
@@ -288,6 +293,7 @@ class Poll(msgspec.Struct, frozen=True, tag="job_poll", omit_defaults=True):
     lock: Annotated[str, msgspec.Meta(max_length=limits.QUEUE_NAME_CHARS_MAX)] = ""
     reads: Annotated[int, msgspec.Meta(ge=0, le=2**31 - 1)] = 0
     is_standing: bool = False
+    claims: Annotated[Sequence[Enqueue], msgspec.Meta(max_length=limits.JOBS_AT_ONCE_MAX)] = ()
 
 
 class NoteArchived(msgspec.Struct, frozen=True, tag="job_archived"):
@@ -428,7 +434,10 @@ class Enqueued(msgspec.Struct, frozen=True, tag=True, gc=False):
 
 
 class LeasedJob(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
-    """A job that a worker is to run now. `trace` has the headers that continue the trace of its cause."""
+    """A job that a worker is to run now. `trace` has the headers that continue the trace of its cause.
+
+    Its `number` is 0 if the worker has begun it without a lease.
+    """
 
     id: str
     queue: str

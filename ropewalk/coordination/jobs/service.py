@@ -21,6 +21,7 @@ from ropewalk.coordination.jobs.inventory import retained_jobs
 from ropewalk.coordination.jobs.leader_throttle import throttle_leader
 from ropewalk.coordination.jobs.limits import JOBS_AT_ONCE_MAX
 from ropewalk.coordination.jobs.machine import JobMachine
+from ropewalk.coordination.jobs.own_worker import as_own_worker
 from ropewalk.coordination.jobs.routes import ROUTER
 from ropewalk.coordination.jobs.schedules import SCHEDULES as SCHEDULES
 from ropewalk.coordination.jobs.schedules import Schedule, next_due_ns, plan
@@ -227,11 +228,12 @@ async def _work(node: Node, _: Node) -> None:
             running_jobs(node, kinds, name=node.cluster.name, lock=node.cluster.lock_name) as worker,
             node.cluster.sharing_jobs(node.name, worker),
         ):
-            # Processor time would make a simulation differ from run to run.
-            if hasattr(asyncio.get_running_loop(), "simulated_load"):
-                await asyncio.Event().wait()
-            queues = checksum(msgspec.json.encode(sorted(each.settings.name for each in kinds))).hex()
-            await throttle_leader(worker, node.cluster, f"jobs/{node.name}/{queues}", is_busy_leader=is_busy_leader)
+            topic = f"jobs/{node.name}/{checksum(msgspec.json.encode(sorted(worker.queues))).hex()}"
+            with as_own_worker(node, worker):
+                # Processor time would make a simulation differ from run to run.
+                if hasattr(asyncio.get_running_loop(), "simulated_load"):
+                    await asyncio.Event().wait()
+                await throttle_leader(worker, node.cluster, topic, is_busy_leader=is_busy_leader)
 
 
 async def _lead(node: Node, own: Node) -> None:

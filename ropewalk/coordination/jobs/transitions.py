@@ -268,6 +268,9 @@ class Transitions:
 
     def _enqueue(self, command: Enqueue) -> Enqueued | Refused:
         known = job_with_id(self._store, command.id)
+        is_resumed = command.options.is_resumed and self._is_version_10
+        if known is not None and is_resumed:
+            return Enqueued(command.id, is_new=False)
         reuse = command.options.reuse if self._is_version_6 else "same"
         own = self._catalog.queues.get(command.queue)
         if own and own.forgotten_until_ns and reuse == "same" and self._is_forgotten(own, command.id):
@@ -300,7 +303,7 @@ class Transitions:
             self._now_ns, nonce=command.nonce or runs, stamp=command.stamp, run_number=runs if reuse == "new" else 0,
             start_id=command.options.start_id, context=command.options.context,
             after_archive=command.options.after_archive, tries=command.options.tries,
-            receipts=command.options.receipts,
+            receipts=command.options.receipts, last_attempt=int(is_resumed),
         )  # fmt: skip
         if command.stamp != self._last_stamp and command.stamp and self._is_version_5:
             self._last_stamp = command.stamp
@@ -425,6 +428,10 @@ class Transitions:
             self._take_lock(poll)
         self._polling_release = poll.release
         self._newer = self._releases().newer_than(poll.release) if poll.release and self._is_version_5 else ()
+        for claim in poll.claims if self._is_version_10 else ():
+            # The parts of a divided poll all have its claims.
+            if claim.queue in poll.queues:
+                self._claim(claim, poll.worker, until_ns)
         refused = [(each.id, each.attempt) for each in poll.results if not self._record(poll.worker, each)]
         holding, jobs = set(poll.holding), []
         if ids := list(self._held.get(poll.worker, ())) if poll.worker else []:
@@ -456,6 +463,19 @@ class Transitions:
                 jobs.remove(each)
                 self._end_attempt(self._job(each.number), AttemptOutcome.RELEASED, error=UNREADABLE, is_declined=True)
         return Polled(jobs, stop, refused)
+
+    def _claim(self, command: Enqueue, worker: str, until_ns: int) -> None:
+        """Add a job whose first attempt has begun, and lease it. Its queue has no limits."""
+        if job_with_id(self._store, command.id) is not None or isinstance(self._enqueue(command), Refused):
+            return
+        job = cast(Job, job_with_id(self._store, command.id))
+        self._dequeue(job)
+        self._save(job)
+        self._lane(job).running += 1
+        self._queue(job.queue).running += 1
+        lease = self._catalog.leases[job.id] = Lease(job.number, 1, worker, self._now_ns, until_ns)
+        self._held.setdefault(worker, {})[job.id] = None
+        self._renew(lease, until_ns)
 
     def _take_lock(self, poll: Poll) -> None:
         """End the leases of a worker's predecessor. A late poll of that one doesn't take the lock back."""

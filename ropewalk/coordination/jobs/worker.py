@@ -4,6 +4,8 @@ It has one exchange with the queue at a time (`messages.Poll`), which carries al
 So a busy worker costs one record for many jobs. One with free slots waits with a long poll. An idle one also leaves
 its next poll with the leader (`standing_polls`), which any later exchange overtakes.
 
+A node's worker may also begin a job that the queue doesn't have yet. The next poll claims its lease.
+
 Promise:    a result is reported until the queue has recorded or refused it; a job is cancelled when its lease is
             lost, or can't be renewed in time; a stopping worker finishes its jobs or hands them back; a result that
             the queue can't take fails only its own job.
@@ -17,6 +19,7 @@ import os
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, nullcontext, suppress
+from contextvars import copy_context
 from functools import partial
 from secrets import token_hex
 from time import perf_counter
@@ -41,6 +44,7 @@ from ropewalk.coordination.jobs.messages import (
     AttemptResult,
     Declined,
     Define,
+    Enqueue,
     FinalFailure,
     LeasedJob,
     Poll,
@@ -90,6 +94,19 @@ _HOLDING_BYTES: Final = POLL_BYTES // 2
 """The room in a poll for the ids of running jobs: about 5,000 usual ones. A larger poll could be refused."""
 
 _HELD_OVERHEAD_BYTES: Final = 10
+
+_NEARLY_IDLE_JOBS: Final = 8
+"""From so many running jobs, a worker leaves it to the queue to divide new ones among all workers."""
+
+SETTLED: Final = b'{"is_settled":true}'
+"""The result of a job whose sender knows its end already. Unless the queue has that job, it is not reported."""
+
+
+class _Unclaimed(NamedTuple):
+    """A job that runs without a lease, and the timers that cause its claim, and that stop it if that fails."""
+
+    job: Enqueue
+    timers: Sequence[asyncio.TimerHandle]
 
 
 class WorkerContext(NamedTuple):
@@ -188,7 +205,7 @@ class Worker:
     ) -> None:
         # The random part tells a restarted worker from its predecessor, whose leases it must not take for its own.
         self.name = f"{(name or f'{socket.gethostname()}:{os.getpid()}')[:128]}:{token_hex(4)}"
-        self._context, self._lock = context, lock
+        self._context, self.lock = context, lock
         self._kinds = {kind.settings.name: kind for kind in kinds}
         self._left: set[str] = set()
         """The queues whose new jobs it leaves to other workers."""
@@ -196,13 +213,17 @@ class Worker:
         """The queues of the jobs that it has started since it last had none."""
         own = FunctionMeters()
         self._meters = {name: kind.meter or own.of("job", name) for name, kind in self._kinds.items()}
-        self._release = max([kind.release() for kind in kinds], default=b"")
+        self.release = max([kind.release() for kind in kinds], default=b"")
         self._concurrency, self._lease_s = concurrency, lease_s
         self._loop = asyncio.get_running_loop()
         self._running: dict[tuple[str, int], tuple[LeasedJob, asyncio.Task[None]]] = {}
         self._stopped: dict[tuple[str, int], AttemptResult] = {}
         self._cancelled: set[tuple[str, int]] = set()
         self._results: list[AttemptResult] = []
+        self._unclaimed: dict[tuple[str, int], _Unclaimed] = {}
+        self._claiming: Collection[tuple[str, int]] = ()
+        """Those of the unclaimed jobs that a poll has named, and that the queue may therefore have."""
+        self._variables = copy_context()
         self._has_news, self._is_idle, self._has_room = asyncio.Event(), asyncio.Event(), asyncio.Event()
         self._expiry: asyncio.TimerHandle | None = None
         self._next_poll: asyncio.TimerHandle | None = None
@@ -225,6 +246,26 @@ class Worker:
     def queues(self) -> Sequence[str]:
         """The queues whose jobs this worker can run."""
         return [*self._kinds]
+
+    def is_nearly_idle_for(self, queue: str) -> bool:
+        """Return True if this worker would take a queue's next job, and runs few others."""
+        if queue not in self._kinds or queue in self._left or self._started_max is not None:
+            return False
+        return len(self._running) + len(self._results) < min(_NEARLY_IDLE_JOBS, self._concurrency)
+
+    def start_unclaimed(self, job: Enqueue, *, newer: tuple[bytes, ...], since_s: float) -> bool:
+        """Begin a job that its sender leaves to this worker for a lease from `since_s`. Return False if it can't."""
+        claim_s, held = since_s + self._lease_s / _HEARTBEATS, (job.id, 1)
+        if self._is_draining or self._loop.time() >= claim_s:
+            return False
+        timers = (
+            self._loop.call_at(claim_s, self._has_news.set),
+            self._loop.call_at(since_s + self._lease_s, self._give_up_lease, held),
+        )
+        self._unclaimed[held] = _Unclaimed(job, timers)
+        # Not in the caller's context, which may have its identity, its deadline or its own job.
+        self._variables.copy().run(self._begin, [LeasedJob(job.id, job.queue, job.arguments, 1, 0, newer=newer)])
+        return True
 
     def leave_to_others(self, queues: Collection[str]) -> None:
         """Take no new job from these queues, until the next call. Running jobs go on."""
@@ -382,7 +423,12 @@ class Worker:
         holding = [*self._running, *((each.id, each.attempt) for each in self._results[len(results) :])]
         # Results that wait for a later poll keep their jobs' places, or large ones would pile up without a bound.
         limit = max(0, self._free - (len(self._results) - len(results)))
+        self._claiming = claiming = [*self._unclaimed]
+        claims = [each.job for each in self._unclaimed.values()]
+        self._unfinished.update([job.queue for job in claims])
         poll = self._new_poll(limit, holding, results, is_leaving=is_leaving)
+        if claims:
+            poll = msgspec.structs.replace(poll, claims=claims)
         try:
             polled = await self._send(poll)
         except Rejected as error:
@@ -395,6 +441,8 @@ class Worker:
             self._has_news.set()
             return
         del self._results[: len(results)]
+        for held in claiming:
+            self._forget_unclaimed(held)
         for id_, attempt in polled.refused:
             LOG.warning("The result of attempt %d of the job %s is refused: its lease had ended.", attempt, id_)
         for held in polled.stop:
@@ -435,8 +483,8 @@ class Worker:
         elif self._left:
             queues = [name for name in queues if name not in self._left]
         return Poll(
-            self.name, queues, limit, lease_ms, holding, results, is_leaving, self._polls, self._release,
-            lock=self._lock, reads=ACTIVATION_FORM,
+            self.name, queues, limit, lease_ms, holding, results, is_leaving, self._polls, self.release,
+            lock=self.lock, reads=ACTIVATION_FORM,
         )  # fmt: skip
 
     def _start(self, jobs: Sequence[LeasedJob], *, renewed_s: float) -> None:
@@ -448,26 +496,38 @@ class Worker:
         if self._loop.time() >= until_s:
             self._has_news.set()
         elif jobs and not self._is_draining:
-            self.started += len(jobs)
-            self.has_started.set()
-            self._is_idle.clear()
-            self._unfinished.update([job.queue for job in jobs])
-            for job in jobs:
-                task = self._loop.create_task(self._run(job))
-                self._running[job.id, job.attempt] = job, task
-                task.add_done_callback(partial(self._note_end, job))
+            self._begin(jobs)
         if self._running:
             self._expiry = self._loop.call_at(until_s, self._give_up_leases)
+
+    def _begin(self, jobs: Sequence[LeasedJob]) -> None:
+        self.started += len(jobs)
+        self.has_started.set()
+        self._is_idle.clear()
+        self._unfinished.update([job.queue for job in jobs])
+        for job in jobs:
+            task = self._loop.create_task(self._run(job))
+            self._running[job.id, job.attempt] = job, task
+            task.add_done_callback(partial(self._note_end, job))
+
+    def _forget_unclaimed(self, held: tuple[str, int]) -> None:
+        if (unclaimed := self._unclaimed.pop(held, None)) is not None:
+            for timer in unclaimed.timers:
+                timer.cancel()
 
     async def _send(self, poll: Poll) -> Polled:
         # With a key, the client also tries another connection or node when one is silent.
         return await self._context.client.ask(POLL, poll, key=token_hex(8), deadline_s=max(1.0, self._lease_s / 3))
 
     def _give_up_leases(self) -> None:
+        for held in self._running:
+            if held not in self._unclaimed:
+                self._give_up_lease(held)
+
+    def _give_up_lease(self, held: tuple[str, int]) -> None:
         # This uses a try. Otherwise a job that blocks the event loop for longer than a lease could run for ever.
         error = f"The worker could not renew its lease in {self._lease_s:g} s. It was cut off, frozen or blocked."
-        for held in self._running:
-            self._stop(held, AttemptOutcome.LOST, error)
+        self._stop(held, AttemptOutcome.LOST, error)
 
     def _stop(
         self, held: tuple[str, int], outcome: AttemptOutcome = AttemptOutcome.RELEASED, error: str = ""
@@ -508,7 +568,11 @@ class Worker:
                     report = msgspec.structs.replace(report, receipts=receipts)
         meter.time(perf_counter() - began_s)
         del self._running[held]
-        self._results.append(AttemptResult(*held, AttemptOutcome.RELEASED) if held in self._cancelled else report)
+        if held in self._unclaimed and held not in self._claiming and report.result is SETTLED:
+            self._forget_unclaimed(held)
+        else:
+            is_cancelled = held in self._cancelled
+            self._results.append(AttemptResult(*held, AttemptOutcome.RELEASED) if is_cancelled else report)
 
     def _failure(self, job: LeasedJob, error: BaseException, *, timeout_s: float | None) -> AttemptResult:
         if (job.id, job.attempt) in self._stopped:
@@ -536,7 +600,9 @@ class Worker:
             self._results.append(AttemptResult(*held, AttemptOutcome.RELEASED))
         self._stopped.pop(held, None)
         self._cancelled.discard(held)
-        self._has_news.set()
+        # A settled job has no result. Its place needs a poll only if the worker has stopped waiting for jobs.
+        if job.number or self._results or not self._has_room.is_set():
+            self._has_news.set()
         if not self._running:
             self._is_idle.set()
 

@@ -113,12 +113,15 @@ def dispatched(
         run = replace(run, retrying_step="")
     if run is not None and run.is_dropped and run.state is not State.STUCK:
         run = replace(run, is_dropped=False)
+    if run is not None and run.holder is not None and not (run.is_active and run.ended_ns is None):
+        run = replace(run, holder=None)
     if (
         before is None
         or run is None
         or before.state is not run.state
         or before.retrying_step != run.retrying_step
         or before.began_ns != run.began_ns
+        or before.holder != run.holder
     ):
         writes |= dict.fromkeys(index_keys(id_, before) if before else ())
         writes |= dict.fromkeys(index_keys(id_, run) if run else (), _LISTING)
@@ -140,6 +143,11 @@ def queued(run: Run) -> QueuedRun:
 def _activated(id_: str, run: QueuedRun, settings: WorkflowSettings, now_ns: int) -> tuple[QueuedRun, Send]:
     """Return the run with its next activation, and the message that enqueues it."""
     run = replace(run, activation=run.activation + 1, attempt=1, is_active=True, seen=run.entries)
+    return run, Send("", activation_job(id_, run, settings, now_ns), at=settings.queue)
+
+
+def activation_job(id_: str, run: QueuedRun, settings: WorkflowSettings, now_ns: int) -> Enqueue:
+    """Return the job of a run's current activation."""
     version = (run.version or 1) if run.needs_version_9 else 0
     arguments = Activation(
         id_, run.began_ns, run.activation, now_ns, run.trace, run.is_successor, version, bool(run.queued),
@@ -147,11 +155,10 @@ def _activated(id_: str, run: QueuedRun, settings: WorkflowSettings, now_ns: int
         is_rerun=run.is_rerun,
     ).encoded()  # fmt: skip
     queue = queue_settings(run.workflow)
-    job = Enqueue(
+    return Enqueue(
         job_id(id_, run.began_ns, str(run.activation)), queue.name, arguments, priority=run.priority, settings=queue,
         reply_to=settings.own.log_of(id_),
     )  # fmt: skip
-    return run, Send("", job, at=settings.queue)
 
 
 def parked(id_: str, run: QueuedRun, ended: JobEnded, now_ns: int, version: int) -> tuple[QueuedRun, list[Effect]]:

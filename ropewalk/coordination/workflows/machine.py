@@ -26,6 +26,7 @@ from ropewalk.coordination.jobs.messages import A_COMMAND, DropStream, Issued, J
 from ropewalk.coordination.workflows import (
     backlog,
     continuation,
+    direct_runs,
     dispatch,
     dropped_runs,
     erasure,
@@ -63,6 +64,7 @@ from ropewalk.coordination.workflows.messages import (
     Note,
     Operate,
     Query,
+    Reclaim,
     Refused,
     ReportOvertaken,
     Rerun,
@@ -184,6 +186,8 @@ def _apply(state: Mapping[str, Value], entry: keyed.Entry[Command | Timer | Mess
                 applied = _start_or_compare(state, entry, command)
             else:
                 applied = _start_and_claim(state, entry, command)
+                if isinstance(command, Start) and command.holder:
+                    applied = direct_runs.granted(applied, command.id, command.holder)
             return overdue.with_markers(applied, now_ns) if entry.version >= rules.INCIDENTS_ARE_KEPT else applied
         case Answer(keyed_id=unclaimed.OUTDATED):
             why = (
@@ -238,6 +242,8 @@ def _apply(state: Mapping[str, Value], entry: keyed.Entry[Command | Timer | Mess
             return Applied(
                 None, {}, [Send("", DropStream(queue, id_), at=dispatch.settings_in(entry.settings).queue)]
             )
+        case Reclaim():
+            return direct_runs.reclaim(state, command, dispatch.settings_in(entry.settings))
         case SettleStart():
             return repeated_starts.settle(state, command)
     return _apply_to_run(state, entry, command)

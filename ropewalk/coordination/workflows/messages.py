@@ -16,6 +16,7 @@ from ropewalk.coordination.workflows.state import (
     TIME_MAX_NS,
     Arrival,
     Entry,
+    Holder,
     IncidentKind,
     RunTerms,
     State,
@@ -76,6 +77,8 @@ class _Stamped(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     stamp: bytes | msgspec.UnsetType = msgspec.UNSET
     """How an app has written the input. It doesn't count when starts are compared."""
     terms: RunTerms | msgspec.UnsetType = msgspec.UNSET
+    holder: Holder | msgspec.UnsetType = msgspec.UNSET
+    """Since version 15: the caller's worker, which is `Granted` the activation of a new run."""
 
 
 class Start(_Stamped, frozen=True, tag="workflow_start", gc=False):
@@ -177,6 +180,23 @@ class Lead(msgspec.Struct, frozen=True, tag="workflow_lead", gc=False):
 
 class Adopt(msgspec.Struct, frozen=True, tag="workflow_adopt", gc=False):
     """Move some of a partition's runs of release 0.2.0 onto the job queue. The reply is 1 if more remain, else 0."""
+
+
+class Reclaim(msgspec.Struct, frozen=True, tag="workflow_reclaim", gc=False):
+    """Enqueue a direct run's activation if it still has this `holder`. The reply is then 1, else 0."""
+
+    id: str
+    holder: Holder
+
+
+class Granted(msgspec.Struct, frozen=True, tag=True, gc=False):
+    """The reply to the start of a direct run: the `job` of its activation, which the queue doesn't have."""
+
+    job: Enqueue
+
+
+class ListDirect(msgspec.Struct, frozen=True, tag="workflow_list_direct", gc=False):
+    """Get the `Reclaim` for each of some of a partition's direct runs."""
 
 
 class Note(msgspec.Struct, frozen=True, tag="workflow_note", omit_defaults=True, gc=False):
@@ -590,13 +610,13 @@ Reason = Literal[
 
 Command = (
     Start | StartWithOptions | Answer | Operate | Lead | Note | Adopt | HoldTimeouts | ConfirmTimer | SettleStart
-    | DiscardIncidents | Rerun
+    | DiscardIncidents | Rerun | Reclaim
 )  # fmt: skip
 Timer = TimeOver | Forget | Wake | ExpireUnclaimed | ReportOvertaken | ForgetIncident | ForgetHistory
 Message = JobEnded | StartChild | ChildEnded | StreamBegun
 Query = (
     GetRun | GetSummary | GetJournal | GetJournals | ListRuns | ListNewest | ListUnended | ListOverdue | ListIncidents
-    | ListRepeatedStarts | FindUnfinishedRuns
+    | ListDirect | ListRepeatedStarts | FindUnfinishedRuns
 )  # fmt: skip
-Reply = Summary | Refused | int
+Reply = Summary | Refused | Granted | int
 """The reply to a workflow command. `Note` gets an entry number, and `Lead` a term number."""

@@ -9,7 +9,15 @@ from typing import cast
 
 import msgspec
 
-from ropewalk.coordination.workflows import backlog, continuation, dispatch, incidents, overdue, repeated_starts
+from ropewalk.coordination.workflows import (
+    backlog,
+    continuation,
+    direct_runs,
+    dispatch,
+    incidents,
+    overdue,
+    repeated_starts,
+)
 from ropewalk.coordination.workflows.limits import JOURNAL_PAGE_BYTES, JOURNAL_PAGE_MAX, RUNS_PAGE_MAX, UNENDED_MAX
 from ropewalk.coordination.workflows.messages import (
     FindUnfinishedRuns,
@@ -19,6 +27,7 @@ from ropewalk.coordination.workflows.messages import (
     GetSummary,
     Happened,
     JournalPage,
+    ListDirect,
     Listed,
     ListIncidents,
     ListNewest,
@@ -81,6 +90,8 @@ def answer(state: Mapping[str, Value], query: Query) -> object:
             return [_in_list(state, id_, run) for id_ in ids if (run := run_in(state, id_)) is not None]
         case ListIncidents(after, limit):
             return incidents.listed(state, after=after, limit=limit)
+        case ListDirect():
+            return direct_runs.listed(state)
         case ListOverdue():
             return overdue.listed(state)
         case ListRepeatedStarts():

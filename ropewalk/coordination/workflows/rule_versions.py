@@ -125,11 +125,16 @@ ENTRIES_HAVE_CALL_SITES: Final = 15
 INCIDENTS_HAVE_NO_LIMIT: Final = 15
 """From this version, a run's id can have more than 100 incidents."""
 
+RUNS_MAY_BE_DIRECT: Final = 15
+"""From this version, a start's `holder` is granted the first activation: see `direct_runs`."""
+
 
 def as_of(command: Command | Timer | Message, version: int) -> Command | Timer | Message:
     """Return a command with the fields of versions 8 and later as a leader of `version` has treated them."""
     if version < ENTRIES_HAVE_CALL_SITES and isinstance(command, Note) and command.call_site:
         command = msgspec.structs.replace(command, call_site=b"")
+    if version < RUNS_MAY_BE_DIRECT and isinstance(command, Start) and command.holder:
+        command = msgspec.structs.replace(command, holder=msgspec.UNSET)
     if version < RUNS_ARE_RERUN and isinstance(command, Note) and command.is_repeatable:
         command = msgspec.structs.replace(command, is_repeatable=False)
     if version < RUNS_MAY_BE_FORGOTTEN and isinstance(command, Operate):

@@ -25,8 +25,8 @@ from ropewalk.coordination.jobs.messages import Enqueue, LeasedJob
 from ropewalk.coordination.jobs.schedules import Schedule
 from ropewalk.coordination.jobs.service import DROPPED_QUEUES, with_jobs
 from ropewalk.coordination.jobs.value_sizes import size_problem
-from ropewalk.coordination.jobs.worker import Handler, JobKind, WorkerContext, running_jobs
-from ropewalk.coordination.workflows import incidents, overdue, repeated_starts
+from ropewalk.coordination.jobs.worker import SETTLED, Handler, JobKind, WorkerContext, running_jobs
+from ropewalk.coordination.workflows import direct_starts, incidents, overdue, repeated_starts
 from ropewalk.coordination.workflows.activation import Workflows, activate
 from ropewalk.coordination.workflows.client import RUN_TERMS, SUFFIX
 from ropewalk.coordination.workflows.dispatch import WorkflowSettings, queue_settings
@@ -150,7 +150,7 @@ def with_workflows(
     )
     kinds = [*workflow_kinds(workflows.values(), wrap=wrap), *([START_KIND] if schedules else [])]
     lead = partial(_lead, barrier, workflows) if barrier else _adopt_old_runs
-    service = with_companions(service, Companion(own, lead))
+    service = with_companions(service, Companion(own, lead, direct_starts.reclaim_own if barrier else None))
     return extend(
         with_jobs(service, *kinds, schedules=schedules, is_recoverable=True),
         WORKFLOWS.to(functions),
@@ -238,7 +238,11 @@ def workflow_kinds(
     async def handle(context: WorkerContext, job: LeasedJob) -> bytes:
         node = None if isinstance(context.at, str | Sequence) else context.at
         async with clients.shared(context.client) as journal:
-            return await activate(job, named, journal, node=node)
+            if job.number:
+                return await activate(job, named, journal, node=node)
+            watcher = direct_starts.EndWatcher(journal)
+            parked = await activate(job, named, watcher, node=node)
+            return SETTLED if watcher.has_ended else parked
 
     return [JobKind(queue_settings(name), wrap(handle), has_grace=False, weight=_WEIGHT) for name in named]
 
@@ -277,6 +281,7 @@ async def _lead(barrier: DeliveryBarrier, workflows: Workflows, node: Node, own:
     async with open_tasks() as tasks:
         for each in own.partitions:
             tasks.create_task(_confirm_timers(each, partial(barrier, node, own)))
+            tasks.create_task(direct_starts.reclaim_orphans(own, each))
             tasks.create_task(_compare_starts(each, workflows))
             tasks.create_task(_log_incidents(each, own.name, own.cluster.attention.now_ns))
         await follow_drops(node, own, dropped=DROPPED_QUEUES.of(node.service), defined=workflows.keys())

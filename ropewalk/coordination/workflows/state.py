@@ -212,6 +212,14 @@ class Parent(msgspec.Struct, frozen=True, array_like=True, gc=False):
     step: str
 
 
+class Holder(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The `worker` that runs a direct activation, with its `Poll.lock`. `serial` tells apart its starts."""
+
+    lock: str
+    worker: str
+    serial: int
+
+
 class BacklogSize(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The number of `queued` and of `single` signals in a `backlog`, and the total size of its large values."""
 
@@ -286,6 +294,8 @@ class QueuedRun(Run, frozen=True, tag="queued_run", omit_defaults=True, gc=False
     """True if its journal has discarded entries: see `reruns`."""
     is_forgotten: bool = False
     """True if it is deleted as soon as it has ended: see `erasure`."""
+    holder: Holder | None = None
+    """Set while the queue may lack the job of its first activation: see `direct_runs`."""
 
     @property
     def incarnation(self) -> int:
@@ -433,6 +443,7 @@ INTERRUPTED: Final = JSON + b'{"interrupted":true}'
 
 _SEPARATOR: Final = "\n"
 _INDEX: Final = "\t"
+DIRECT: Final = f"{_INDEX}d/"
 HISTORY_KEYS: Final = f"{_INDEX}h/"
 INCIDENT_KEYS: Final = f"{_INDEX}n"
 OVERDUE_KEYS: Final = f"{_INDEX}o"
@@ -529,7 +540,14 @@ def index_keys(id_: str, run: Run) -> tuple[str, ...]:
         keys += keys_in_index(RETRYING, id_, run)
     if run.has_many_unread and run.ended_ns is None:
         keys += keys_in_index(UNREAD, id_, run)
+    if run.holder is not None:
+        keys += (direct_key(id_),)
     return keys
+
+
+def direct_key(id_: str) -> str:
+    """Return a run's key in the index of those with a `holder`."""
+    return DIRECT + id_
 
 
 def keys_in_index(name: str, id_: str, run: Run) -> tuple[str, ...]:

@@ -72,6 +72,11 @@ def commands(records: int) -> list[list[bytes]]:
     again, done = again.with_options(reuse="new"), m.AttemptResult("i", 1, m.AttemptOutcome.DONE)
     log[28] += [again, m.Poll("x", ["index"], 1, 30_000), again]
     log[32] += [m.Poll("x", ["index"], 1, 30_000, (), [done])]
+    kept = m.QueueSettings("kept", kept_ns=10**6 * S)
+    step, late = (m.Enqueue(id_, "kept", b"{}", settings=kept, reply_to="runs/0") for id_ in ("step", "late"))
+    log[29] += [m.Poll("y", ["kept"], 0, 30_000, [("step", 1)], claims=[step])]
+    log[33] += [each.with_options(is_resumed=True) for each in (step, late)]
+    log[34] += [m.Poll("y", ["kept"], 1, 30_000, (), [msgspec.structs.replace(done, id="step")], claims=[late])]
     return [[encode(each) for each in record] for record in log]
 
 
@@ -107,7 +112,7 @@ def test_the_machine_conforms_with_a_store_that_flushes_to_files(tmp_path: Path)
     assert all(shelf.names() for shelf in shelves)
 
 
-@pytest.mark.parametrize("version", [1, 2, 5, 6, 7, 8, 9])
+@pytest.mark.parametrize("version", [1, 2, 5, 6, 7, 8, 9, 10])
 def test_the_stored_sample_gives_the_same_outcomes_and_state_from_its_snapshot_and_from_its_log(version) -> None:
     parts, log, outcomes, digest = msgspec.msgpack.decode(
         (Path(__file__).parent / f"stored/version-{version}.msgpack").read_bytes()
