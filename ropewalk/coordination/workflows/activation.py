@@ -1077,7 +1077,9 @@ class _Run:
                 return problem
             if isinstance(function := cast(Do, ask.what).function, Call):
                 result = (as_json(ask.done.value), ask.done.value_stamp) if ask.done else (b"", b"")
-                undone = UndoneStep(self._key_of(ask), function.module, function.name, *result)
+                undone = UndoneStep(
+                    self._key_of(ask), function.module, function.name, *result, self._replay.input_digest
+                )
                 job = job.with_options(context=encode_value(undone))
             if receipts := self._replay.receipts.get(key):
                 job = job.with_options(receipts=receipts)

@@ -341,6 +341,7 @@ class UndoneStep(msgspec.Struct, frozen=True, gc=False):
     function: str
     result: bytes
     stamp: bytes
+    input_digest: bytes = b""
 
 
 class Step(msgspec.Struct, frozen=True):

@@ -227,6 +227,8 @@ class Replay:
         self.signals: SignalQueues | None = None
         self.input_stamp = self.step_stamp = self.result_stamp = b""
         """The stamps of the input, of the step's result that is being decoded, and of the `result`."""
+        self.input_digest = b""
+        """A checksum of the stored input, which tells this run from one that a restore has lost."""
         self.newer: tuple[bytes, ...] = ()
         self.lease = "", 0
         self.workflow_name, self.run_number = workflow.name, 1
@@ -302,7 +304,7 @@ class Replay:
                         self._exhausted.clear()
                     self._resolve(ask, entry)
             case What.STARTED:
-                self.input_stamp = entry.stamp or b""
+                self.input_stamp, self.input_digest = entry.stamp or b"", checksum(entry.value)
                 self.terms = terms_in(entry)
                 if any(each and each.queued for each in (self.terms, self._workflow.terms)):
                     self.signals = SignalQueues()

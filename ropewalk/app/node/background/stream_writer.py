@@ -43,10 +43,11 @@ _LISTS: Final = msgspec.json.Decoder(tuple[msgspec.Raw])
 
 
 class StepContext(msgspec.Struct, frozen=True, gc=False):
-    """The `context` of a step's job that yields: its workflow's queue, and its run's number."""
+    """The `context` of a step's job: its workflow's queue, and its run's number and `Replay.input_digest`."""
 
     queue: str
     run_number: int
+    input_digest: bytes = b""
 
 
 class StreamWriter:

@@ -5,6 +5,9 @@
 
 The INSERT comes first, so the primary key makes an overlapping attempt wait before it calls the function.
 
+A restore resets the count of a key's runs, so a new run may find the row of a lost one. A second row therefore has a
+checksum of the run's arguments. It is no column, since a job may not alter the table. Release 0.10.0 wrote none.
+
 Promise:    a function's writes on the connection commit together with its row, and so at most once.
 Not given:  anything about the transaction's other writes, or the function's other effects.
 Checked by: tests/app/node/once_in/
@@ -27,7 +30,9 @@ from ropewalk.app.errors import AppUsageError
 from ropewalk.app.node.once_in.identities import row_id, stored_incarnation
 from ropewalk.app.node.once_in.results import RecordedFunction
 from ropewalk.app.node.once_in.table import SQLITE_TABLE_SQL, TABLE_SQL, grants_sql
+from ropewalk.coordination.jobs.messages import FinalFailure
 from ropewalk.coordination.workflows.flow import Step, StepIdentity
+from ropewalk.core.codec import checksum
 from ropewalk.errors import NotAccepted
 
 R = TypeVar("R")
@@ -40,9 +45,13 @@ _TEST_SALTS: Final = WeakKeyDictionary[object, bytes]()
 
 
 class StepAttempt(Step, frozen=True, kw_only=True):
-    """The value of `this_step()` in an app. `_uses` has this attempt's calls of `once_in`, by key."""
+    """The value of `this_step()` in an app. `_uses` has this attempt's calls of `once_in`, by key.
+
+    `_input_digest` returns a checksum of its run's first arguments, or no bytes if those are unknown.
+    """
 
     _code: Registry
+    _input_digest: Callable[[], bytes]
     _uses: dict[str, list[object]] = {}  # noqa: RUF012 - msgspec copies it
 
     def __hash__(self) -> int:
@@ -72,7 +81,7 @@ class StepAttempt(Step, frozen=True, kw_only=True):
         uses.append(use)
         if self._on_sharing_identity is not None:
             self._on_sharing_identity()
-        row = _CommitRow(driver, self._code, identity, str(key))
+        row = _CommitRow(driver, self._code, identity, str(key), self._input_digest())
         return cast(R, driver.run(_call_once(driver, row, RecordedFunction(call, self._code), uses)))
 
 
@@ -96,6 +105,7 @@ async def _call_once(driver: Driver, row: "_CommitRow", function: RecordedFuncti
         elif len(uses) > 1:
             raise AppUsageError(_SECOND_USE)
         else:
+            await row.check_run()
             stored = await row.result()
         # Also in the first attempt, so that all get the same value.
         result = function.decode(stored)
@@ -121,12 +131,14 @@ async def _result_of(call: Callable[[], object], driver: Driver) -> object:
 class _CommitRow:
     """The statements about one row."""
 
-    def __init__(self, driver: Driver, code: Registry, identity: StepIdentity, key: str) -> None:
+    def __init__(self, driver: Driver, code: Registry, identity: StepIdentity, key: str, input_digest: bytes) -> None:
         any_function = next(iter((code.jobs or code.workflows).values()))
         self._driver, self._identity, self._schema = driver, identity, link_schema(any_function.app_name)
         self._table, self._transaction = f"{self._schema}.commits", "CAST(pg_current_xact_id() AS text)"
         self._test = test = any_function._running_test()
         self._id = row_id(identity, key, _TEST_SALTS.setdefault(test, os.urandom(16)) if test else b"")
+        self._run_columns = identity.run, stored_incarnation(identity), bool(identity.step)
+        self._input_id, self._input_digest = checksum(self._id, b"input"), input_digest
 
     async def prepare(self) -> None:
         """Check the kind of database. A test's is seldom linked, so create the table there."""
@@ -158,6 +170,24 @@ class _CommitRow:
             row = await self._insert(f"{upsert} RETURNING result IS NOT NULL", transaction, result)
         if row is None or not row[0]:
             raise AppUsageError("The function of `once_in` has committed or rolled back. Leave that to its caller.")
+        if self._input_digest:
+            await self._driver.execute(
+                f"INSERT INTO {self._table} (id, run, incarnation, is_workflow, result) "
+                "VALUES ({}, {}, {}, {}, {}) ON CONFLICT (id) DO UPDATE SET result = excluded.result",
+                *(self._input_id, *self._run_columns, self._input_digest),
+            )
+
+    async def check_run(self) -> None:
+        """Raise FinalFailure if a run with other arguments has written the row."""
+        row = await self._driver.execute(f"SELECT result FROM {self._table} WHERE id = {{}}", self._input_id)
+        if row is not None and self._input_digest and bytes(row[0]) != self._input_digest:
+            # A resent run may differ only by a time, so the function must not be called unasked.
+            raise FinalFailure(
+                f"`once_in` has the result of a run {self._identity.run} with other arguments, which a restore "
+                "has lost. If this is the same request, run: "
+                f"DELETE FROM {self._table} WHERE id = '\\x{self._input_id.hex()}'. "
+                f"If it is a new one, delete the id '\\x{self._id.hex()}' instead. Then retry."
+            )
 
     async def result(self) -> bytes:
         row = await self._driver.execute(f"SELECT result FROM {self._table} WHERE id = {{}}", self._id)
@@ -172,7 +202,7 @@ class _CommitRow:
     async def _insert(self, clauses: str, *values: object) -> FirstRow:
         return await self._driver.execute(
             f"INSERT INTO {self._table} (id, run, incarnation, is_workflow) SELECT {{}}, {{}}, {{}}, {{}} {clauses}",
-            *(self._id, self._identity.run, stored_incarnation(self._identity), bool(self._identity.step)),
+            *(self._id, *self._run_columns),
             *values,
         )
 

@@ -1,4 +1,4 @@
-"""The table `commits` in a link's schema, with one row for each committed use of `once_in`.
+"""The table `commits` in a link's schema, with two rows for each committed use of `once_in`.
 
 Checked by: tests/app/node/once_in/test_drivers.py, tests/app/node/once_in/test_nodes.py
 """

@@ -266,7 +266,8 @@ def test_rows_go_30_days_after_their_work_can_no_longer_be_retried(sql, monkeypa
     def rows_after(days):
         sql(f"UPDATE {COMMITS} SET check_at = check_at - interval '{days} days'")
         until_sync(lambda: not sql(f"SELECT 1 FROM {COMMITS} WHERE check_at <= now()"), every_s=0.02)
-        return sorted(run for [run] in sql(f"SELECT run FROM {COMMITS}"))
+        # Each use has two rows.
+        return sorted(run for [run] in sql(f"SELECT run FROM {COMMITS}"))[::2]
 
     with sql.link(app).open("memory:", link=sql.url):
         for function, note in (work, "refused"), (order, "stuck"), (order, "waits"):
@@ -298,4 +299,4 @@ def test_rows_go_30_days_after_their_work_can_no_longer_be_retried(sql, monkeypa
     with app.open(SharedMemory().engine(), link=sql.url, port=port):
         until_sync(lambda: "other data" in httpx.get(f"http://127.0.0.1:{port}/health").text, every_s=0.05)
         order.call_sync("done")
-    assert sql(f"SELECT count(*) FROM {COMMITS} WHERE has_ended") == [[4]]
+    assert sql(f"SELECT count(*) FROM {COMMITS} WHERE has_ended") == [[8]]

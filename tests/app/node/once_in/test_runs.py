@@ -1,5 +1,6 @@
 """Which attempts share a record of `once_in`."""
 
+import re
 from copy import deepcopy
 from dataclasses import make_dataclass
 from datetime import UTC, datetime, timedelta
@@ -11,8 +12,12 @@ from ropewalk import App, Flow, Refuse, this_step
 from ropewalk.app import Migration
 from ropewalk.app.errors import AppUsageError
 from ropewalk.app.node.once_in.identities import row_id
+from ropewalk.coordination.jobs.messages import FinalFailure
 from ropewalk.coordination.workflows.flow import StepIdentity
-from tests.app.node.once_in.conftest import sales, sell, sell_once
+from ropewalk.coordination.workflows.state import State, What
+from ropewalk.errors import Failed
+from tests.app.node.effects.journals import operate, view
+from tests.app.node.once_in.conftest import COMMITS, sales, sell, sell_once
 
 NOW = datetime(2027, 1, 1, tzinfo=UTC)
 STEPS = ["plain", "job", "child", "job", "plain"]
@@ -109,6 +114,63 @@ def test_work_that_a_restore_of_the_app_repeats_writes_nothing_but_a_resent_star
         test.advance(hours=1)
     assert sales(sql) == [*before, "resent"]
     assert len(app.results) == 2 * len(before) + 1
+
+
+def billing(url, *, fails=lambda: False, fee=0):
+    app = App("shop")
+
+    def write(cents: int) -> None:
+        sell_once(url, str(cents))
+        if fails():
+            raise FinalFailure("The mail server is down.")
+
+    job = app.job(name="job", reuse="new")(write)
+
+    @app.workflow(reuse="new")
+    async def plain(flow: Flow, cents: int) -> None:
+        await flow.do(write, cents + fee)
+
+    @app.workflow(reuse="new")
+    async def queued(flow: Flow, cents: int) -> None:
+        await flow.do(job, cents)
+
+    return app
+
+
+@pytest.mark.parametrize("function", ["job", "plain", "queued"])
+@pytest.mark.parametrize(("choice", "written"), [(0, ["100"]), (1, ["100", "700"])])
+def test_a_run_does_not_get_the_result_of_a_lost_run_with_other_arguments_unasked(
+    sql, caplog, function, choice, written
+):
+    bill = (app := billing(sql.url)).code.functions[function].using(key="ada")
+    with app.test(now=NOW) as test:
+        backup = deepcopy(test._logs)
+
+        def bill_after_a_restore(cents):
+            test._logs = deepcopy(backup)
+            test.restart()
+            bill.call_sync(cents)
+
+        bill_after_a_restore(100)
+        bill_after_a_restore(100)
+        with pytest.raises((FinalFailure, Failed)) as failure:
+            bill_after_a_restore(700)
+        assert sales(sql) == ["100"]
+        error = f"{failure.value} {caplog.text}"
+        ids = re.findall(r"'\\x\w+'", error.partition(f"a run {function}:ada with other arguments")[2])
+        sql(f"DELETE FROM {COMMITS} WHERE id = {ids[choice]}")
+        bill_after_a_restore(700)
+    assert sales(sql) == written
+
+
+def test_a_step_whose_arguments_are_mended_is_of_the_same_run(sql):
+    with (app := billing(sql.url, fails=lambda: True)).test(now=NOW) as test:
+        with pytest.raises((FinalFailure, Failed)):
+            app.code.functions["plain"].using(key="ada").call_sync(100)
+        test.restart(billing(sql.url, fee=5))
+        operate(test, "plain:ada", What.RETRIED)
+        assert view(test, "plain:ada").summary.state is State.COMPLETED
+    assert sales(sql) == ["100"]
 
 
 def test_a_result_outlives_a_deploy_and_an_unreadable_one_repeats_nothing(sql):
