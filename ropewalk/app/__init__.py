@@ -27,7 +27,9 @@ if TYPE_CHECKING:
     from ropewalk.app.database.rows.encodings import Encoded
     from ropewalk.app.database.rows.stored import Stored
     from ropewalk.app.database.transactions.history import Version
+    from ropewalk.app.database.transactions.hits import Hit
     from ropewalk.app.database.transactions.range_totals import GroupTotal
+    from ropewalk.app.database.transactions.ranked_indexes import RankedIndex, VectorIndex
     from ropewalk.app.database.transactions.tables import Index, Page, Rows, Table, UniqueIndex
     from ropewalk.app.database.transactions.word_indexes import WordIndex
     from ropewalk.app.errors import AppUsageError, Refuse
@@ -43,18 +45,21 @@ __all__ = [
     "Encoded",
     "EventKind",
     "GroupTotal",
+    "Hit",
     "Index",
     "Job",
     "JobRun",
     "Migration",
     "Page",
     "Query",
+    "RankedIndex",
     "Refuse",
     "Rows",
     "Stored",
     "StreamItem",
     "Table",
     "UniqueIndex",
+    "VectorIndex",
     "Version",
     "WordIndex",
     "Workflow",

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from ropewalk.app.database.rows.words import words_in
+from ropewalk.app.database.rows.words import word_list
 from ropewalk.text import normalization, normalize
 
 STACKED = "\u0301\u0316\u0323\u0344\u0345\u0f73\u0f71\u1dc0\u1dc2\u3099\uff9e\uff9f\u034f"
@@ -46,6 +46,6 @@ def test_the_words_of_stacked_accents_need_no_quadratic_sort(marks, monkeypatch)
     monkeypatch.setattr(
         normalization, "unicodedata", SimpleNamespace(normalize=noting, combining=unicodedata.combining)
     )
-    [word] = words_in(["b" + marks * 500])
+    [word] = word_list("b" + marks * 500)
     assert word.startswith("b")
     assert max(unsorted, default=0) <= 30

@@ -38,7 +38,7 @@ a package's other names too, but they are a toolkit for Ropewalk's own systems, 
 
 _TOP: Final = "ropewalk"
 _TOP_FOR_APPS: Final = frozenset(
-    {"App", "AtLeast", "Flow", "Page", "Refuse", "RetryAfter", "Stale", "Strong", "this_step"}
+    {"App", "AtLeast", "Flow", "Hit", "Page", "Refuse", "RetryAfter", "Stale", "Strong", "this_step"}
 )
 _TOP_FOR_SERVICES: Final = "ropewalk-services"
 """The page of the top package's other names."""

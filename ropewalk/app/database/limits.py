@@ -23,11 +23,26 @@ ELEMENT_ENTRIES_BYTES_MAX: Final = 256 * 1_024
 WORD_ENTRIES_BYTES_MAX: Final = 768 * 1_024
 """The same for an index with `words`: 15,000 distinct words if its key is a number. One command must write them."""
 
+RANKED_ENTRIES_BYTES_MAX: Final = 384 * 1_024
+"""The same for words with weights: 6,000 distinct ones. Each entry has the row's length, so an edit replaces all."""
+
+WORD_WEIGHT_MAX: Final = 100
+"""Weight of a field in an index with `words`. Entries hold weighted counts as 32-bit integers."""
+
 WORD_CHARS_MAX: Final = 64
 """Characters of a word that an index stores and a search compares, so that encoded data in a text fits a key."""
 
 SEARCH_WORDS_MAX: Final = 256
 """Distinct words in one search. Each is a range of the index."""
+
+SEARCH_CHARS_MAX: Final = 16_384
+"""Length of a search's text: its most words at their greatest length. Nothing else runs while it is split."""
+
+VECTOR_SIZE_MAX: Final = 4_096
+"""Numbers in a vector of an index. Its entry has a byte for each, and a search reads all entries."""
+
+HITS_MAX: Final = 1_000
+"""Rows that `ranked` or `nearest` returns. A search keeps them in memory, and has no pages."""
 
 TOTALS_FIELDS_MAX: Final = 64
 """Fields in the `totals` of one index. Each of its entries has their amounts. Stored totals depend on this number."""

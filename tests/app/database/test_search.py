@@ -12,7 +12,7 @@ import pytest
 from ropewalk import Refuse
 from ropewalk.app import Migration
 from ropewalk.app.database.rows import words
-from ropewalk.app.database.rows.words import words_in
+from ropewalk.app.database.rows.words import word_list
 from ropewalk.app.database.store.overlay import CommandOverlay
 from ropewalk.app.database.transactions import search
 from ropewalk.app.database.transactions.transaction import CURRENT
@@ -39,12 +39,12 @@ from tests.app.test_values import shop
     ],
 )
 def test_words_ignore_case_and_accents_in_each_script(text, expected):
-    assert words_in([text]) == set(expected.split())
+    assert set(word_list(text)) == set(expected.split())
 
 
 def test_ascii_text_has_the_same_words_beside_other_text():
     text = "".join(f"a{chr(code)}B{code} " for code in range(128))
-    assert words_in([text, "é"]) == words_in([text]) | {"e"}
+    assert word_list(text + "é") == [*word_list(text), "e"]
 
 
 @dataclass

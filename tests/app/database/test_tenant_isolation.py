@@ -12,7 +12,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from ropewalk import App
+from ropewalk import App, Hit
 from ropewalk.core.callers import Caller
 from ropewalk.errors import RopewalkError
 
@@ -36,6 +36,7 @@ class Ticket:
     is_draft: bool = False
     until: datetime | None = None
     secret: str = ""
+    embedding: list[float] | None = None
 
 
 @dataclass
@@ -60,6 +61,7 @@ SOURCES = {
     "subjects": lambda code, tenant: code.by_subject.find(tenant),
     "published subjects": lambda code, tenant: code.by_published.find(tenant),
     "messages": lambda code, tenant: code.by_body.find(tenant),
+    "weighted": lambda code, tenant: code.by_rank.find(tenant),
     "both": lambda code, tenant: [code.by_subject.find(tenant), code.by_body.find(tenant)],
 }
 
@@ -91,12 +93,22 @@ def desk():
     by_draft = tickets.index("tenant", "is_draft", totals=["cents"])
     by_subject, by_body = tickets.index("tenant", words=["subject", "tags"]), messages.index("tenant", words="body")
     by_published = tickets.index("tenant", words="subject", where=lambda row: not row.is_draft)
+    by_rank = tickets.index("tenant", words={"subject": 2, "tags": 1})
+    by_meaning = tickets.index("tenant", vector="embedding", size=3)
     query = app.query(owner={"tenant": "tenant"})
 
     @query
     def read(tenant: str, range_: str, source: str | None, text: str, how: str) -> str:
         rows = RANGES[range_](code, tenant)
         return repr(READS[how](rows if source is None else rows.matching(SOURCES[source](code, tenant), text)))
+
+    @query
+    def ranked(tenant: str, text: str, prefix: bool, limit: int) -> list[Hit[Ticket]]:
+        return by_rank.find(tenant).ranked(text, prefix=prefix, limit=limit)
+
+    @query
+    def nearest(tenant: str, vector: list[float], limit: int) -> list[Hit[Ticket]]:
+        return by_meaning.find(tenant).nearest(vector, limit=limit, where=lambda row: not row.is_draft)
 
     @query
     def groups(tenant: str) -> str:
@@ -121,6 +133,7 @@ def desk():
             tickets.put(
                 Ticket(id_, tenant, text_of(rng), due, rng.randrange(99), tags, rng.random() < 0.3, until, seed)
             )
+            tickets[id_].embedding = vector_of(rng)
             for number in range(rng.randrange(3)):
                 messages.put(Message(id_, number, tenant, text_of(rng)))
 
@@ -132,6 +145,10 @@ def text_of(rng):
     return " ".join(rng.choices(WORDS, k=rng.randrange(4)))
 
 
+def vector_of(rng):
+    return [rng.gauss() for _ in range(3)]
+
+
 def calls_of(code, rng):
     """Yield each query with its arguments after the tenant."""
     texts = ["", "?", "🙂", "re", "LODZ", "京", "refund late", "absent", " ".join(map(str, range(300)))]
@@ -141,6 +158,11 @@ def calls_of(code, rng):
                 yield code.read, (range_, source, rng.choice(texts), how)
             if not range_.startswith("all"):
                 yield code.read, (range_, None, "", how)
+    for text in texts:
+        yield code.ranked, (text, False, rng.choice([3, 100]))
+        yield code.ranked, (text, True, rng.choice([0, 3, 100]))
+    for vector in [0, 0, 0], [1], *(vector_of(rng) for _ in range(5)):
+        yield code.nearest, (vector, rng.choice([3, 100]))
     yield code.groups, ()
     for cursor in forged_cursors(code):
         yield code.page, (cursor,)

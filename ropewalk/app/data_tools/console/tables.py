@@ -102,7 +102,7 @@ async def _listing(desk: Desk, asked: Asked) -> Shown:
             indexes = [
                 el(
                     "div",
-                    each.name if each.words else el("a", each.name, href=link("tables", app, name, index=each.name)),
+                    each.name if each.search else el("a", each.name, href=link("tables", app, name, index=each.name)),
                     None if ready[each.name] else " (building)",
                 )
                 for each in definition.indexes
@@ -117,7 +117,7 @@ async def _listing(desk: Desk, asked: Asked) -> Shown:
 async def _rows(desk: Desk, asked: Asked, node: Node, code: Registry) -> Shown:
     name = asked.path[1]
     definition, chosen = code.tables[name], asked.get("index")
-    browsed = [each for each in definition.indexes if not each.words]
+    browsed = [each for each in definition.indexes if not each.search]
     index = next((each for each in browsed if each.name == chosen), None)
     if chosen not in ("", DELETED) and index is None:
         raise not_found(f"{definition.name} has no index {chosen!r}.")

@@ -43,7 +43,7 @@ def entries_encoder(
 ) -> Callable[[Any, bytes], list[bytes | None]]:
     """Return the function that gives a row's entry in each index, or None, for it and its encoded key.
 
-    An index with `each` or `words` has None there. Its entries are at the end of the list.
+    An index with `each` or `search` has None there. Its entries are at the end of the list.
     """
     lines = ["def entries_of(row, key):", f" entries = {[None] * len(indexes)}"]
     for number, (index, prefix) in enumerate(zip(indexes, prefixes, strict=True)):

@@ -9,14 +9,16 @@ Checked by: tests/app/database/test_search.py
 """
 
 import unicodedata
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable, Sequence
 from functools import cache
-from typing import Final
+from itertools import pairwise
+from typing import Any, Final, NamedTuple
 
 import regex
 from anyascii import anyascii
 
-from ropewalk.app.database.limits import WORD_CHARS_MAX
+from ropewalk.app.database.limits import WORD_CHARS_MAX, WORD_ENTRIES_BYTES_MAX
+from ropewalk.app.database.store.keys import ENCODERS, InvalidKey
 from ropewalk.core.codec import checksum
 from ropewalk.text.normalization import normalize
 
@@ -41,24 +43,117 @@ _LATIN_AS_ASCII: Final = {
 }
 """For letters such as ł and ø, which don't decompose. Transliterating other scripts would merge their homophones."""
 
-_ASCII_SEPARATORS: Final = {code: " " for code in range(128) if not _WORD.match(chr(code))}
+_ASCII_AS_WORDS: Final = bytes(ord(each.lower() if _WORD.match(each) else " ") for each in _CHARACTERS[:128]).ljust(
+    256
+)
+"""A table for `bytes.translate` that lowers letters, and turns each separator into a space."""
 
 
-def words_in(texts: Iterable[str]) -> set[str]:
-    """Return the distinct words of some texts, without case and accents."""
-    text = " ".join(texts)
-    words = text.lower().translate(_ASCII_SEPARATORS).split() if text.isascii() else _split(_folded(text))
+class Words:
+    """An entry for each distinct word of a row's texts: the values of the index's fields, the word, and the key."""
+
+    has_words = True
+
+    def __init__(self, fields: Sequence[str]) -> None:
+        self.fields = fields
+        self.options: Sequence[int] = ()
+
+    def described(self) -> list[object]:
+        """Return all that the entries depend on."""
+        return [self.fields, rules_checksum(), *self.options]
+
+    def entries(self, row: Any, start: bytes, key: bytes) -> list[bytes]:
+        """Return a row's entries. Raises InvalidKey if they are too large."""
+        words = sorted(self.distinct(text_in(row, self.fields)))
+        entries = [start + word + key for word in map(ENCODERS[str], words)]
+        check_size(entries, key, WORD_ENTRIES_BYTES_MAX)
+        return entries
+
+    # These are methods, so that only apps with such an index import this module, which loads Unicode's tables.
+
+    @staticmethod
+    def distinct(text: str) -> set[str]:
+        """Return the distinct words of a text."""
+        return set(word_list(text))
+
+    @staticmethod
+    def spaced(values: Sequence[Any]) -> str:
+        """Return the words of some fields' values with a space before each, in which to look for their beginnings."""
+        text = values[0] if len(values) == 1 and type(values[0]) is str else _joined(values)
+        return " " + (_ascii_words(text) if text.isascii() else " ".join(word_list(text)))
+
+
+class SearchWord(NamedTuple):
+    """A word of a search. If it `is_prefix`, it stands for all words that begin with it."""
+
+    word: str
+    is_prefix: bool
+
+    @property
+    def start(self) -> bytes:
+        """The beginning of its entries, after the values of the index's fields."""
+        encoded = ENCODERS[str](self.word)
+        return encoded.removesuffix(b"\0\0") if self.is_prefix else encoded
+
+
+def word_list(text: str) -> list[str]:
+    """Return the words of a text without case and accents, with their repetitions and in no particular order."""
+    words = _ascii_words(text).split() if text.isascii() else _split(_folded(text))
     if max(map(len, words), default=0) > WORD_CHARS_MAX:
-        return {word[:WORD_CHARS_MAX] for word in words}
+        return [word[:WORD_CHARS_MAX] for word in words]
+    return words
+
+
+def search_words(text: str, *, ends_in_prefix: bool = False) -> set[SearchWord]:
+    """Return the distinct words of a search for whole words.
+
+    In a script without spaces they are its pairs. A lone character is found as the beginning of any pair.
+    """
+    words: list[SearchWord] = []
+    for at, part in enumerate(_UNSPACED_RUN.split(_folded(text))):
+        if at % 2 == 0:
+            words += [SearchWord(each[:WORD_CHARS_MAX], False) for each in _WORD.findall(part)]
+        elif len(part) == 1:
+            words.append(SearchWord(part, True))
+        else:
+            words += [SearchWord(first + second, False) for first, second in pairwise(part)]
+    if words and ends_in_prefix:
+        words[-1] = SearchWord(words[-1].word, True)
     return set(words)
+
+
+def text_in(row: Any, fields: Sequence[str]) -> str:
+    """Return the texts in some fields of a row as one."""
+    return _joined([getattr(row, name) for name in fields])
+
+
+def check_size(entries: Sequence[bytes], key: bytes, bytes_max: int) -> None:
+    """Raise InvalidKey if the entries of a row's words, each with the key as its value, are too large."""
+    if (size := sum(map(len, entries)) + len(key) * len(entries)) > bytes_max:
+        raise InvalidKey(f"{len(entries)} distinct words in {size} bytes, over the limit of {bytes_max}")
 
 
 @cache
 def rules_checksum() -> str:
-    """Return a text that changes when `words_in` may give other results, as after an update of Unicode's tables."""
+    """Return a text that changes when `word_list` may give other results, as after an update of Unicode's tables."""
     classes = [[match.span() for match in each.finditer(_CHARACTERS)] for each in (_UNSPACED_RUN, _WORD, _IGNORED)]
     rules = _RULES_VERSION, WORD_CHARS_MAX, unicodedata.unidata_version, classes, _LATIN_AS_ASCII
     return checksum(ascii(rules).encode()).hex()
+
+
+def _joined(values: Iterable[object]) -> str:
+    """Join texts and lists of texts. Validation refuses any other value when the command returns."""
+    texts: list[str] = []
+    for value in values:
+        if isinstance(value, str):
+            texts.append(value)
+        elif isinstance(value, Collection):
+            texts += [each for each in value if isinstance(each, str)]
+    return " ".join(texts)
+
+
+def _ascii_words(text: str) -> str:
+    return text.encode().translate(_ASCII_AS_WORDS).decode()
 
 
 def _folded(text: str) -> str:

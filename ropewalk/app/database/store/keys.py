@@ -110,6 +110,14 @@ def first_value(key: bytes) -> bytes:
     return key[: key.index(b"\0\0") + 2]
 
 
+def first_values(key: bytes, count: int) -> bytes:
+    """Return the first encoded values in a key. Raises ValueError."""
+    size = 0
+    for _ in range(count):
+        size += len(first_value(key[size:]))
+    return key[:size]
+
+
 def _text(value: str) -> bytes:
     try:
         return b"\x20" + value.encode().replace(b"\0", b"\0\1") + b"\0\0"

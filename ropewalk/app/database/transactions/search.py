@@ -17,24 +17,29 @@ from contextlib import suppress
 from functools import lru_cache
 from itertools import chain, compress
 from operator import itemgetter
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
 from ropewalk.app.database.key_placement.view import Pairs
 from ropewalk.app.database.rows.definitions import IndexDefinition, TableDefinition
-from ropewalk.app.database.store.keys import END, InvalidKey, encode_key, field_names, first_value
+from ropewalk.app.database.store.keys import END, InvalidKey, encode_key, field_names, first_values
 from ropewalk.app.database.store.overlay import pages
+from ropewalk.app.database.store.schema import PREFIX_BYTES
 from ropewalk.app.database.transactions.deletions import may_hide
+from ropewalk.app.database.transactions.field_scans import decoder_for
 from ropewalk.app.database.transactions.row_reader import Keys, RowReader, open_rows
 from ropewalk.app.database.transactions.transaction import ready_index
+
+if TYPE_CHECKING:
+    from ropewalk.app.database.rows.words import Words
 
 _FIRST_POSTINGS: Final = 256
 """Postings of each word that are read before any row."""
 
-_POSTINGS_PER_TEXT: Final = 2
+_POSTINGS_PER_TEXT: Final = 1
 """Postings that are read for each text of a row that lacks a term, times the misses for each hit."""
 
 _MISSES_PER_HIT_MAX: Final = 128
-"""Bounds that factor. A text takes as long as 25 postings, so these then get ten times the time."""
+"""Bounds that factor. A text takes as long as 12 postings, so these then get ten times the time."""
 
 _ENTRIES_PER_CANDIDATE: Final = 4
 """Entries that take as long to read as it takes to find a posting's row in its key."""
@@ -48,15 +53,31 @@ _FIRST_LOOKUPS: Final = 64
 _PAGE_ROWS: Final = 256
 """The longest page that the store reads in compiled code."""
 
+_FEW_TEXTS: Final = 16
+"""A row with fewer texts has them decoded together. More are read one by one, until they have all terms."""
+
 _TEXT_END: Final = len(b"\0\0")
 
 
 class Source(NamedTuple):
-    """The part of an index with `words=` whose entries begin with these encoded values."""
+    """The part of an index of words or vectors whose entries begin with these encoded values."""
 
     table: TableDefinition
     definition: IndexDefinition
     values: bytes
+
+    @property
+    def words(self) -> "Words":
+        """The entries of an index with `words=`."""
+        return cast("Words", self.definition.search)
+
+    def pages(self, start: bytes) -> Iterator[Pairs]:
+        """Yield its entries that have these bytes after the values, with a checkpoint before each page."""
+        transaction, _, prefix = open_rows(self.table, self.definition)
+        start = prefix + self.values + start
+        for page in pages(transaction.store, start, start + END, first=_PAGE_ROWS // 4, rows_max=_PAGE_ROWS):
+            transaction.checkpoint()
+            yield page
 
     def has_row(self, row: object) -> bool:
         """Return True if a row of its table belongs to it, even one without words."""
@@ -117,7 +138,8 @@ class _Postings:
         self.term, self.is_complete = term, False
         self.start = f" {term.word}"
         self.keys: list[bytes] = []
-        self._pages = chain.from_iterable(map(self._pages_of, term.sources))
+        start = encode_key(term.word)[:-_TEXT_END]
+        self._pages = chain.from_iterable(each.pages(start) for each in term.sources)
         self._wanted = 0
         self.read(_FIRST_POSTINGS)
 
@@ -136,12 +158,56 @@ class _Postings:
         at = bisect_left(self.keys, key)
         return at < len(self.keys) and self.keys[at].startswith(key)
 
-    def _pages_of(self, source: Source) -> Iterator[Pairs]:
-        transaction, _, prefix = open_rows(source.table, source.definition)
-        start = prefix + source.values + encode_key(self.term.word)[:-_TEXT_END]
-        for page in pages(transaction.store, start, start + END, first=64, rows_max=_PAGE_ROWS):
-            transaction.checkpoint()
-            yield page
+
+class _Texts:
+    """The texts of a source's rows. If it `may_hide`, some postings are of rows that are deleted only later."""
+
+    def __init__(self, source: Source) -> None:
+        self._source, index = source, source.definition
+        self._transaction, self._table, _ = open_rows(source.table, None)
+        self.may_hide = may_hide(self._transaction, source.table)
+        self._spaced, self._fields = source.words.spaced, source.words.fields
+        names = (*self._fields, *(name for name, _ in index.fields))
+        self._decode = decoder_for(self._transaction, self._table, names)
+
+    def remove_found(self, key: bytes, starts: set[str]) -> int:
+        """Remove the `starts` of words that the rows below a key have, and return how many rows were read."""
+        start, index, count = self._table.prefix + key, self._source.definition, len(self._fields)
+        self._transaction.checkpoint()
+        stored = [] if self._decode is None else self._transaction.store.page(start, start + END, limit=_FEW_TEXTS)
+        if (decoded := self._decoded(stored)) is None:
+            return self._remove_by_rows(key, starts)
+        for (stored_key, row), values in zip(stored, decoded, strict=True):
+            words = self._spaced(values[:count])
+            if found := [each for each in starts if each in words]:
+                if index.where is None:
+                    is_in_source = index.encoded(values[count:]) == self._source.values
+                else:
+                    tracked = self._transaction.track(self._table, stored_key[PREFIX_BYTES:], row)
+                    is_in_source = self._source.has_row(tracked.row)
+                if is_in_source:
+                    starts.difference_update(found)
+        return len(stored)
+
+    def _decoded(self, stored: Pairs) -> Iterator[tuple[Any, ...]] | None:
+        """Return the searched and the indexed fields of a few usual rows, which is much faster than whole rows."""
+        view = self._transaction.view
+        if self._decode is None or len(stored) == _FEW_TEXTS or (view is not None and view.meets_migration):
+            return None
+        try:
+            return self._decode([value for _, value in stored]) if stored else iter(())
+        except ValueError:
+            return None
+
+    def _remove_by_rows(self, key: bytes, starts: set[str]) -> int:
+        rows = 0
+        for row in _rows_below(self._source, key):
+            rows += 1
+            words = self._spaced([getattr(row, name) for name in self._fields])
+            starts.difference_update([each for each in starts if each in words])
+            if not starts:
+                break
+        return rows
 
 
 class _Search:
@@ -151,6 +217,12 @@ class _Search:
         self._definition = definition
         self._postings = [_Postings(each) for each in terms if each.word]
         self._without_words = [each for each in terms if not each.word]
+        sources = dict.fromkeys(source for each in self._postings for source in each.term.sources)
+        self._texts = {source: _Texts(source) for source in sources}
+        self._unproven = [
+            each for each in self._postings if any(self._texts[at].may_hide for at in each.term.sources)
+        ]
+        """The terms that only a text can prove, since a posting's row may be hidden."""
         self._complete: list[_Postings] = []
         """The rarest first."""
         self._candidates: set[bytes] | None = None
@@ -166,7 +238,7 @@ class _Search:
             work = self._walked + sum(len(each.keys) for each in self._postings)
             if len(rarest := self._complete[0].keys) > _FIRST_LOOKUPS + work // _ENTRIES_PER_CANDIDATE:
                 return None
-            keys = {_first_values(key, len(self._definition.key)) for key in rarest}
+            keys = {first_values(key, len(self._definition.key)) for key in rarest}
             for postings in self._complete[1:]:
                 keys = set(filter(postings.has, keys))
             self._candidates = keys
@@ -185,19 +257,18 @@ class _Search:
 
     def matches(self, key: bytes) -> bool:
         """Return True if a row has all terms. That reads its texts, unless the postings suffice."""
-        if not all(each.has(key) for each in self._complete):
-            return False
+        for postings in self._complete:
+            if not postings.has(key):
+                return False
         for term in self._without_words:
             if not any(_belongs(self._definition, key, source) for source in term.sources):
                 return False
-        missing = [each for each in self._postings if not each.is_complete or _may_expire(each.term)]
+        missing = [each for each in self._postings if not each.is_complete or each in self._unproven]
         texts = 1
-        for source in dict.fromkeys(source for each in missing for source in each.term.sources):
-            for words in _words_below(source, key) if missing else ():
-                missing = [each for each in missing if not (source in each.term.sources and each.start in words)]
-                texts += 1
-                if not missing:
-                    break
+        for source, reader in self._texts.items():
+            if starts := {each.start for each in missing if source in each.term.sources}:
+                texts += reader.remove_found(key, starts)
+                missing = [each for each in missing if each.start in starts or source not in each.term.sources]
         if not missing:
             self._hits += 1
             return True
@@ -216,12 +287,6 @@ class _Search:
                 if self._candidates is not None:
                     self._candidates = set(filter(postings.has, self._candidates))
                 self._misses = self._hits = 0
-
-
-def _words_below(source: Source, key: bytes) -> Iterator[str]:
-    """Yield the words of each of the source's rows whose key begins with this one. A space precedes each word."""
-    for row in _rows_below(source, key):
-        yield " ".join(["", *source.definition.words_of(row)])
 
 
 def _rows_below(source: Source, key: bytes) -> Iterator[Any]:
@@ -270,15 +335,3 @@ def _entries_of(
             yield (prefix + key, b""), key
         else:
             yield from (((entry, key), key) for entry in ready_index(table, index).entries_of(row, key))
-
-
-def _may_expire(term: Term) -> bool:
-    """Return True if the postings may have hidden rows, which are deleted only later."""
-    return any(may_hide(open_rows(source.table, None)[0], source.table) for source in term.sources)
-
-
-def _first_values(key: bytes, count: int) -> bytes:
-    size = 0
-    for _ in range(count):
-        size += len(first_value(key[size:]))
-    return key[:size]

@@ -6,28 +6,29 @@
 Checked by: tests/app/database/test_search.py
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Sequence, Sized
 from dataclasses import dataclass
 from functools import lru_cache
-from typing import NoReturn
+from typing import Any, NoReturn
 
-from ropewalk.app.database.limits import SEARCH_WORDS_MAX
+from ropewalk.app.database.limits import SEARCH_CHARS_MAX, SEARCH_WORDS_MAX
 from ropewalk.app.database.rows.definitions import IndexDefinition, TableDefinition
 from ropewalk.app.database.rows.ranges import declared_classes, declared_field, is_list_field
 from ropewalk.app.database.transactions.search import Source, Term
 from ropewalk.app.errors import AppUsageError, Refuse
 
+Encoder = Callable[[Sequence[object]], bytes]
+"""A function from the arguments of an index's `find` to the beginning of their entries."""
+
 
 class WordIndex:
     """The words of a table's texts, for `Rows.matching`. Made by `Table.index` with `words=`."""
 
-    def __init__(
-        self, table: TableDefinition, definition: IndexDefinition, encode: Callable[[Sequence[object]], bytes]
-    ) -> None:
+    def __init__(self, table: TableDefinition, definition: IndexDefinition, encode: Encoder) -> None:
         self._table, self.definition, self._encode = table, definition, encode
 
     def __repr__(self) -> str:
-        return f"<WordIndex {self.definition.name} of {self._table.name}>"
+        return f"<{type(self).__name__} {self.definition.name} of {self._table.name}>"
 
     def find(self, *values: object) -> "WordRange":
         """Return the words of the rows that have these values in all fields of the index."""
@@ -49,6 +50,10 @@ class WordRange:
             "An index with `words=` lists no rows. Filter the range of a table or of another index with it, as in "
             "`notes.find(tenant).matching(by_word.find(tenant), text)`."
         )
+
+    def ranked(self, *_: Any, **__: Any) -> Any:
+        """Raise AppUsageError, since only the entries of an index with weights count words."""
+        raise AppUsageError('`ranked` needs an index with a weight for each field, as in `words={"body": 1}`.')
 
 
 def check_texts(row_type: type, names: Sequence[str]) -> None:
@@ -74,10 +79,24 @@ def terms_of(
         raise AppUsageError("`matching` takes an index with `words=`, and then the text to search for.")
     for source in sources:
         _check_keys(table, source.table)
-    wanted = sources[0].definition.words_in([text])
-    if len(wanted) > SEARCH_WORDS_MAX:
-        raise Refuse("too_large", f"A search has at most {SEARCH_WORDS_MAX} words, and this has {len(wanted)}.", 413)
+    check_search_length(text)
+    wanted = sources[0].words.distinct(text)
+    check_search_words(wanted)
     return [Term(word, sources) for word in sorted(wanted) or [""]]
+
+
+def check_search_length(text: str) -> None:
+    """Raise Refuse if the text of a search is too long."""
+    if len(text) > SEARCH_CHARS_MAX:
+        raise Refuse(
+            "too_large", f"A search has at most {SEARCH_CHARS_MAX} characters, and this has {len(text)}.", 413
+        )
+
+
+def check_search_words(words: Sized) -> None:
+    """Raise Refuse if a search has too many distinct words."""
+    if len(words) > SEARCH_WORDS_MAX:
+        raise Refuse("too_large", f"A search has at most {SEARCH_WORDS_MAX} words, and this has {len(words)}.", 413)
 
 
 @lru_cache(maxsize=256)

@@ -13,7 +13,7 @@ from typing import Any, Final, Protocol, TypeVar, cast
 import msgspec
 
 from ropewalk.app.callables.calls.rerouting import map_version_of
-from ropewalk.app.database.key_placement.placement import Content, Placement
+from ropewalk.app.database.key_placement.placement import Placement
 from ropewalk.app.database.key_placement.view import GROUPS, Pairs, Scan
 from ropewalk.app.database.limits import QUERY_CACHE_BYTES
 from ropewalk.app.database.store.changed_keys import Changes, Cursor
@@ -121,7 +121,9 @@ class RemoteStore:
             rows = known[bisect_left(known, (start,)) : bisect_left(known, (stop,))][:: -1 if reverse else 1]
             if len(rows) >= limit or (low <= start and stop <= high):
                 return rows[:limit]
-        table = space.table.prefix if space.table and space.content in (Content.INDEX, Content.UNIQUE) else b""
+        # A search needs the rows of only a few of its entries.
+        brings_rows = space.index is not None and space.index.definition.search is None
+        table = space.table.prefix if space.table and brings_rows else b""
         has_more = True
         while has_more and len(rows) < limit:
             rest = scan.after(rows)._replace(limit=limit) if rows else scan
