@@ -7,6 +7,8 @@ from datetime import date, timedelta
 import msgspec
 
 from ropewalk import App
+from ropewalk.app.data_tools.console import tables
+from ropewalk.app.node.admin import table_views, word_scans
 from ropewalk.coordination.private_fields import HIDDEN
 from tests.console.consoles import JSON, consoled
 
@@ -67,5 +69,63 @@ def test_rows_are_found_by_key_and_by_index_and_private_fields_never_leave():
             menu = re.search("<nav.*</nav>", (await opened.http.get("/console")).text)[0]
             places = re.findall('href="/console/([a-z]+)"', menu)
             assert places == ["errors", "services", "tables", "timers", "traces", "nodes", "actions"]
+
+    asyncio.run(main())
+
+
+class Note(msgspec.Struct):
+    id: int
+    tenant: str
+    text: str
+    secret: str = "swordfish"
+    embedding: list[float] | None = None
+
+
+def test_rows_are_found_by_their_words_in_all_tenants_but_not_by_private_ones(monkeypatch):
+    # Most scans end early, before they have found a row.
+    monkeypatch.setattr(word_scans, "_LOOKUPS_MAX", 9)
+    monkeypatch.setattr(tables, "ROWS_PAGE", 7)
+    app = App("desk", partitions=2)
+    notes = app.table(Note, private=["secret"])
+    notes.index("tenant", words={"text": 1}, name="by_word")
+    notes.index(words="text", name="everywhere")
+    notes.index(words="secret", name="by_secret")
+    notes.index(vector="embedding", size=2, name="by_meaning")
+
+    @app.command
+    def fill() -> None:
+        for id_ in range(90):
+            text = " ".join(["Łódź"] * (id_ % 2) + ["parcel"] * (id_ % 3) + ["<b>zebra"] * (id_ == 77))
+            notes.add(Note(id_, f"t{id_ % 10}", text))
+
+    async def main():
+        async with consoled(app.service()) as opened:
+            (await opened.http.post("/commands/fill", json={})).raise_for_status()
+
+            async def ids(**query):
+                page = await opened.data("/tables/desk/Note", **query)
+                rest = await ids(**query | {"after": page["next"]}) if page["next"] else []
+                return [row["id"] for row in page["rows"]] + rest
+
+            both = [each for each in range(90) if each % 2 and each % 3]
+            assert await ids(index="everywhere", words="parcel, LODZ") == both
+            assert await ids(index="by_word", words="parcel, LODZ") == sorted(both, key=lambda each: each % 10)
+            assert await ids(index="by_word", words="lodz parcel", v0="t7") == [7, 17, 37, 47, 67, 77]
+            assert await ids(index="by_word", words="parc") == await ids(index="by_word", words="?") == []
+            monkeypatch.setattr(table_views, "_WORD_SCANS_MAX", 1)
+            assert await ids(index="by_word", words="zebra") == [77]
+            monkeypatch.undo()
+
+            page = await opened.http.get("/console/tables/desk/Note?index=by_word&words=<b>zebra")
+            assert 'name="words" value="&lt;b&gt;zebra"' in page.text
+            assert "<b>" not in page.text
+            for index in "by_secret", "by_meaning", "by_word_lengths":
+                assert (await opened.http.get(f"/console/tables/desk/Note?index={index}")).status_code == 404
+            assert "/desk/Note/" in (await opened.http.get("/console/find?q=Zebra")).headers["location"]
+            assert (await opened.http.get("/console/find?q=swordfish")).status_code == 404
+            found = await opened.data("/find", q="lodz")
+            assert found[0]["what"] == "Note 1 of desk"
+            assert found[-1]["link"].endswith("/desk/Note?index=everywhere&words=lodz")
+            assert "swordfish" not in str(found)
 
     asyncio.run(main())

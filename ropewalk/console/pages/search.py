@@ -35,9 +35,8 @@ async def show(desk: Desk, asked: Asked) -> Shown:
     elif id_:
         result = el("p", f"Nothing here has the id or key {id_!r}. Give all of it, as it is written.", class_="lead")
     else:
-        result = el(
-            "p", "Give the key or id of a row, job, run, saga, lock or trace, or a row's unique value.", class_="lead"
-        )
+        lead = "Give the key or id of a row, job, run, saga, lock or trace, or a row's unique value or indexed words."
+        result = el("p", lead, class_="lead")
     body = joined([heading(f"Find {id_}" if id_ else "Find"), result])
     status = 200 if found or not id_ else 404
     leads_to = found[0].link if len(found) == 1 else ""

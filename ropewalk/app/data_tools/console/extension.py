@@ -19,19 +19,18 @@ from ropewalk.app.data_tools.console.error_sites import sites_of
 from ropewalk.app.data_tools.console.keyed_work import spellings_of, timers_with_key, work_with_key
 from ropewalk.app.data_tools.console.load import app_load, keys_section, load_section
 from ropewalk.app.data_tools.console.load_reports import serve_reports
-from ropewalk.app.data_tools.console.row_lists import key_names, row_address
+from ropewalk.app.data_tools.console.row_lists import row_address
 from ropewalk.app.data_tools.console.timer_actions import TIMER_ACTS
 from ropewalk.app.data_tools.console.timer_summaries import timer_alerts
+from ropewalk.app.data_tools.console.word_search import found_row, rows_with_words
 from ropewalk.app.database.rows.definitions import TableDefinition
 from ropewalk.app.node.admin.table_views import DELETED, keyed_row_page
 from ropewalk.console.actions import acts_of
 from ropewalk.console.layout import Section, Shown
 from ropewalk.console.markup import link
-from ropewalk.console.masking import masked
 from ropewalk.console.pages.extension import ConsoleExtension
 from ropewalk.console.pages.request import Asked, Desk
 from ropewalk.console.pages.search_results import Found
-from ropewalk.observability.tracebacks import short_text
 
 
 async def _with_load(desk: Desk, asked: Asked, page: Shown) -> Shown:
@@ -49,7 +48,10 @@ async def _with_load(desk: Desk, asked: Asked, page: Shown) -> Shown:
 
 
 async def _search(desk: Desk, text: str) -> AsyncIterator[Found]:
-    """Yield the rows and the work with a key or unique value. A table's name may precede it, as in "order 53"."""
+    """Yield the rows and the work with a key or unique value, and then the rows with these words.
+
+    A table's name may precede a key, as in "order 53".
+    """
     for app, code in apps_among(desk.sources.services).items():
         lookups = [(name, key) for name in code.tables for key in _keys_in(text, name)]
         for name, key in lookups:
@@ -61,6 +63,9 @@ async def _search(desk: Desk, text: str) -> AsyncIterator[Found]:
                 yield each
         for key in dict.fromkeys([text, *(key for _, key in lookups)]):
             for each in await work_with_key(desk, app, key):
+                yield each
+        for definition in code.tables.values():
+            async for each in rows_with_words(desk, app, definition, text):
                 yield each
 
 
@@ -89,11 +94,7 @@ async def _rows_with(desk: Desk, app: str, definition: TableDefinition, text: st
             yield Found(title, link("tables", app, name, index=index, v0=text), detail=detail)
         elif keys and keys[0] not in seen:
             seen += keys
-            row = masked(page.rows[0], definition.private_names)
-            if index and isinstance(row, dict):
-                title = f"{name} {', '.join(str(row.get(each)) for each in key_names(definition))} of {app}"
-            fields = msgspec.json.format(msgspec.json.encode(row).decode(), indent=0)
-            yield Found(title, row_address(desk, app, definition, keys[0], page.rows[0]), detail=short_text(fields))
+            yield found_row(desk, app, definition, keys[0], page.rows[0], shown_key="" if index else text)
     if not seen and definition.history_ns:
         page, keys = await keyed_row_page(desk.sources.services[app], name, DELETED, [text], start=b"", limit=2)
         if keys:

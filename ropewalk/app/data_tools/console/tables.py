@@ -12,8 +12,18 @@ from ropewalk.app.callables.registry import Registry, apps_among
 from ropewalk.app.data_tools.console.row_lists import cell, cursor_text, row_address, rows_table
 from ropewalk.app.data_tools.console.rows import is_admin, show_row
 from ropewalk.app.data_tools.console.timer_pages import failed_list, show_timer
-from ropewalk.app.database.rows.definitions import IndexDefinition
-from ropewalk.app.node.admin.table_views import DELETED, TableSize, keyed_row_page, row_page, table_sizes, timer_page
+from ropewalk.app.data_tools.console.word_search import searchable_indexes, whole_words
+from ropewalk.app.database.limits import SEARCH_WORDS_MAX
+from ropewalk.app.database.rows.definitions import IndexDefinition, TableDefinition
+from ropewalk.app.node.admin.table_views import (
+    DELETED,
+    TableSize,
+    keyed_row_page,
+    row_page,
+    table_sizes,
+    timer_page,
+    word_page,
+)
 from ropewalk.console.formatting import DASH, clock, lasting, number, pluralize
 from ropewalk.console.layout import Section, Shown, heading, table
 from ropewalk.console.limits import ROWS_PAGE
@@ -99,10 +109,13 @@ async def _listing(desk: Desk, asked: Asked) -> Shown:
             size = sizes.get(name, _NEW)
             ready = {index.name: index.name in size.ready for index in definition.indexes}
             data.append({"app": app, "name": name, "rows": size.rows, "key": definition.key, "indexes": ready})
+            browsed = _browsed(definition)
             indexes = [
                 el(
                     "div",
-                    each.name if each.search else el("a", each.name, href=link("tables", app, name, index=each.name)),
+                    el("a", each.name, href=link("tables", app, name, index=each.name))
+                    if each in browsed
+                    else each.name,
                     None if ready[each.name] else " (building)",
                 )
                 for each in definition.indexes
@@ -117,7 +130,7 @@ async def _listing(desk: Desk, asked: Asked) -> Shown:
 async def _rows(desk: Desk, asked: Asked, node: Node, code: Registry) -> Shown:
     name = asked.path[1]
     definition, chosen = code.tables[name], asked.get("index")
-    browsed = [each for each in definition.indexes if not each.search]
+    browsed = _browsed(definition)
     index = next((each for each in browsed if each.name == chosen), None)
     if chosen not in ("", DELETED) and index is None:
         raise not_found(f"{definition.name} has no index {chosen!r}.")
@@ -130,32 +143,42 @@ async def _rows(desk: Desk, asked: Asked, node: Node, code: Registry) -> Shown:
     labels = _labels(definition.key, index, len(texts))
     size = (await table_sizes(node)).get(name, _NEW)
     is_ready = index is None or index.name in size.ready
+    has_words = index is not None and index.search is not None
+    words = whole_words(asked.get("words")) if has_words else []
     is_valid = not any(given[len(texts) :]) and len(texts) <= len(labels)
     rows: list[dict[str, Any] | None] = []
     after, keys, is_deleted = None, list[bytes](), False
-    if is_ready and is_valid:
+    if is_ready and is_valid and (words or not has_words):
         start = await _start(desk, asked)
-        (rows, cursor), keys = await keyed_row_page(node, name, chosen, texts, start=start, limit=ROWS_PAGE)
+        if has_words:
+            (rows, cursor), keys = await word_page(node, name, chosen, texts, words, start=start, limit=ROWS_PAGE)
+        else:
+            (rows, cursor), keys = await keyed_row_page(node, name, chosen, texts, start=start, limit=ROWS_PAGE)
         if texts and size.has_history and not (rows or chosen):
             is_deleted = bool((await row_page(node, name, DELETED, texts, start=b"", limit=1)).rows)
         after = cursor and cursor_text(desk, definition, cursor)
     links = [row_address(desk, asked.path[0], definition, *each) for each in zip(keys, rows, strict=True)]
     private = definition.private_names
     rows = [cast("dict[str, Any] | None", masked(row, private)) for row in rows]
-    nothing = (
-        "This index is still being built."
-        if not is_ready
-        else "Fill in the fields from the left."
-        if not is_valid
-        else "No row has these values. Give each value whole."
-        if texts
-        else "There are no rows."
-    )
+    if not is_ready:
+        nothing = "This index is still being built."
+    elif not is_valid:
+        nothing = "Fill in the fields from the left."
+    elif has_words and not words:
+        nothing = f"Give 1 to {SEARCH_WORDS_MAX} words that a row must have. Other fields may stay empty."
+    elif has_words and after:
+        nothing = "No row so far has these words. The next page searches on."
+    elif has_words:
+        nothing = "No row has these words. Give each word whole."
+    else:
+        nothing = "No row has these values. Give each value whole." if texts else "There are no rows."
 
     def address(**query: str) -> str:
         return link("tables", *asked.path, **query)
 
     query = {"index": chosen, **{f"v{at}": text for at, text in enumerate(texts)}}
+    if has_words:
+        query["words"] = asked.get("words")
     tabs = {"By key": address(), **{each.name: address(index=each.name) for each in browsed}}
     if size.has_history:
         tabs["Deleted rows"] = address(index=DELETED)
@@ -163,6 +186,7 @@ async def _rows(desk: Desk, asked: Asked, node: Node, code: Registry) -> Shown:
     form = el(
         "form",
         el("input", type="hidden", name="index", value=chosen) if chosen else None,
+        el("label", "Words", el("input", name="words", value=asked.get("words"))) if has_words else None,
         [el("label", label, el("input", name=f"v{at}", value=given[at])) for at, label in enumerate(labels)],
         el("button", "Show"),
         class_="filters",
@@ -178,6 +202,12 @@ async def _rows(desk: Desk, asked: Asked, node: Node, code: Registry) -> Shown:
     sections = [Section("head", head, "whole"), Section("rows", joined([found, pages]), "whole")]
     data = {"rows": rows, "next": after, "is_ready": is_ready, "links": links}
     return Shown(definition.name, data, sections, "tables", 200 if is_valid else 400, is_live=False)
+
+
+def _browsed(table: TableDefinition) -> list[IndexDefinition]:
+    """Return the indexes that have a page."""
+    searchable = searchable_indexes(table)
+    return [each for each in table.indexes if each.search is None or each in searchable]
 
 
 def _labels(key: Sequence[str], index: IndexDefinition | None, given: int) -> list[str]:

@@ -28,6 +28,7 @@ from ropewalk.app.database.store.totals import without_amounts
 from ropewalk.app.database.store.version_store import StoredVersion
 from ropewalk.app.database.transactions import queue
 from ropewalk.app.database.transactions.inbox import is_tombstone
+from ropewalk.app.node.admin.word_scans import keys_with_words
 from ropewalk.app.state_machine.deploys import migrations
 from ropewalk.app.state_machine.execution.repairs import etag_of
 from ropewalk.app.state_machine.machine import AppMachine
@@ -48,6 +49,9 @@ _WORDS: Final = {"true": True, "false": False, "null": None}
 _CATCH_UP_S: Final = 1.0
 _PAGE_BYTES_MAX: Final = 2 * 1_048_576
 """Size of rows at which a page ends early. Callers wait while it is read."""
+
+_WORD_SCANS_MAX: Final = 40
+"""Scans of each partition for one page of a search. They pass over 20,000 tenants that lack a word."""
 
 
 class RowPage(NamedTuple):
@@ -93,6 +97,7 @@ class _Lookup(msgspec.Struct, frozen=True):
     texts: Sequence[str]
     start: bytes
     limit: int
+    words: Sequence[str] = ()
 
 
 class _Fetch(msgspec.Struct, frozen=True):
@@ -125,6 +130,22 @@ async def keyed_row_page(
     return await under_one_map(node, partial(_page_in, _Lookup(table, index, texts, start, limit + 1)))
 
 
+async def word_page(
+    node: Node, table: str, index: str, texts: Sequence[str], words: Sequence[str], *, start: bytes, limit: int
+) -> tuple[RowPage, list[bytes]]:
+    """Return a `keyed_row_page` of the rows that have all these words in an index. It may be short, and yet go on."""
+    rows: list[dict[str, Any] | None] = []
+    keys: list[bytes] = []
+    for _ in range(_WORD_SCANS_MAX):
+        lookup = _Lookup(table, index, texts, start, limit - len(rows) + 1, words)
+        page, more_keys = await under_one_map(node, partial(_page_in, lookup))
+        rows, keys = rows + page.rows, keys + more_keys
+        if page.next is None or len(rows) == limit or len(msgspec.json.encode(rows)) > _PAGE_BYTES_MAX // 2:
+            break
+        start = page.next
+    return RowPage(rows, page.next), keys
+
+
 async def referring_page(
     node: Node, table: str, index: str, key: bytes, *, start: bytes, limit: int
 ) -> tuple[RowPage, list[bytes]]:
@@ -137,7 +158,8 @@ async def _page_in(
     lookup: _Lookup, partitions: Sequence[PartitionHandle], partitioning: Partitioning, *, stop: bytes = b""
 ) -> tuple[RowPage, list[bytes]]:
     table, index, limit = lookup.table, lookup.index, lookup.limit - 1
-    parts = await ask_each(partitions, lambda number: _ENTRIES.of(partitions[number], lookup))
+    inspection = _WORD_ENTRIES if lookup.words else _ENTRIES
+    parts = await ask_each(partitions, lambda number: inspection.of(partitions[number], lookup))
     # An entry of a unique index may be in another partition than its row.
     entries = sorted({(cursor, owner_of(key, partitioning), key) for part in parts for cursor, key in part})
     if stop:
@@ -145,7 +167,8 @@ async def _page_in(
     chosen = entries[:limit]
 
     async def fetch(number: int) -> dict[bytes, bytes]:
-        keys = [key for _, at, key in chosen if at == number]
+        # An entry without a key is the end of a partition's scan, and so ends the page.
+        keys = [key for _, at, key in chosen if at == number and key]
         if not keys:
             return {}
         bytes_max = _PAGE_BYTES_MAX * len(keys) // len(chosen)
@@ -224,6 +247,10 @@ async def _entries(replica: LocalPartition, lookup: _Lookup) -> list[tuple[bytes
         values = [value for each in _encodings(text) for value in (each, descending(each))]
         longer = [prefix + value for prefix in prefixes for value in values]
         prefixes = [prefix for prefix in longer if store.page(prefix, prefix + END, limit=1)]
+    if lookup.words:
+        index = next(each for each in table.indexes if each.prefix == base)
+        values = [each.removeprefix(base) for each in prefixes]
+        return keys_with_words(store, index, values, lookup.words, lookup.start, lookup.limit)
     has_amounts = lookup.index in table.schema.indexes and table.schema.indexes[lookup.index].has_totals
     return [
         (
@@ -309,6 +336,8 @@ async def _timers(replica: LocalPartition, question: tuple[bytes, int, int]) -> 
 
 _SIZES: Final = Inspection("app.table_sizes", _sizes, question=None, result=dict[str, TableSize])
 _ENTRIES: Final = Inspection("app.entries", _entries, question=_Lookup, result=list[tuple[bytes, bytes]])
+_WORD_ENTRIES: Final = Inspection("app.word_entries", _entries, question=_Lookup, result=list[tuple[bytes, bytes]])
+"""It has a name of its own, because a node of release 0.10.0 would ignore the words."""
 _ROWS: Final = Inspection("app.rows", _rows, question=_Fetch, result=dict[bytes, bytes])
 _HISTORY: Final = Inspection("app.history", _history, question=tuple[str, bytes, int, int], result=RowHistory | None)
 _TIMERS: Final = Inspection(
