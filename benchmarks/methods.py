@@ -40,6 +40,14 @@ SUBJECTS: Final = (
         "processor time counts too. During the erasure, one caller goes on writing and reading for another customer.",
     ),
     Subject(
+        "Ranked search",
+        "ranking",
+        "One caller asks for the ten best of a tenant's articles, which have made-up words and vectors. Figures are "
+        "the servers' processor time in the cheapest round, except for the command's wait. The peers are PostgreSQL "
+        "18's `ts_rank` with GIN indexes, and pgvector 0.8.1. Its exact scan must return the same articles. Its HNSW "
+        "index is approximate, and has the default settings. The row installs both with `micromamba`.",
+    ),
+    Subject(
         "Custom state machines",
         "keyed",
         "A bank's transfers arrive in calls of 1,000 from the same process, each with a request id. The time covers "

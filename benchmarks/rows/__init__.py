@@ -78,6 +78,7 @@ ROWS: Final = {
     "job-streams": Row("job_streams", 200),
     "erasure": Row("erasure", 400, {"messages": 100_000}),
     "search": Row("search", 600, {"tickets": 200_000}),
+    "ranking": Row("ranking", 900, {"rows": 50_000}),
     "app-partitions": Row("app_partitions", 400),
     "app-local": Row("app_partitions", 120, function="run_local"),
     "rush": Row("contention", 180),

@@ -11,20 +11,18 @@ from functools import partial
 from statistics import median
 from typing import Any
 
-import msgspec
 import psycopg
 
 from benchmarks import desk
 from benchmarks.debian import program
 from benchmarks.desk import LARGEST_TENANT, PAGE_ROWS, VOCABULARY
-from benchmarks.filling import filling
+from benchmarks.filling import fill_app
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.order_servers import PATIENT
 from benchmarks.people import check
 from benchmarks.rows import postgresql
 from benchmarks.serving import served
 from ropewalk.advice.measurement.postgresql import address
-from ropewalk.app.database.store.schema import SCHEMA
 
 _SEARCHES = 20
 _TEXTS: dict[str, Callable[[int], str]] = {
@@ -51,7 +49,8 @@ ORDER BY due, id LIMIT {PAGE_ROWS + 1}"""
 def run(setting: Setting, *, tickets: int) -> Result:
     """Time each kind of search with several texts, and report the medians."""
     tickets = setting.scale.count(tickets)
-    _fill(setting, tickets)
+    rows = (row for ticket, messages in desk.generated(tickets) for row in (ticket, *messages))
+    fill_app(desk.app, setting.folder / "app", rows, setting.tell)
     words = ["ropewalk", "serve", "benchmarks.desk:app", "--engine", f"sqlite:{setting.folder / 'app'}"]
     measures = []
     with served(words) as server, _filled_postgresql(setting, tickets) as database:
@@ -76,31 +75,6 @@ def run(setting: Setting, *, tickets: int) -> Result:
             details = {"slowest_ms": max(theirs_ms)}
             measures.append(Measure(f"PostgreSQL, {subject}", "ms", peer_ms, False, details=details))
     return Result(measures)
-
-
-def _fill(setting: Setting, count: int) -> None:
-    """Put the bytes that commands would write straight into the store."""
-    with filling(desk.app.service(), setting.folder / "app") as filled:
-        machine: Any = filled.partition.machine
-        schema, tables = machine.deployment.layout()
-        counts = dict.fromkeys(tables.values(), 0)
-        for ticket, messages in desk.generated(count):
-            if ticket.id % 50_000 == 0:
-                setting.tell(f"{ticket.id:,} of {count:,} tickets written")
-            writes = []
-            for table, rows in zip(counts, ([ticket], messages), strict=True):
-                counts[table] += len(rows)
-                for row in rows:
-                    key = table.key_of(row)
-                    writes += table.prefix + key, table.generation + table.codec.dump_valid(row)
-                    for entry in filter(None, table.entries_of(row, key)):
-                        writes += entry, key
-            machine.store.put_all(writes)
-            if ticket.id % 500 == 0:
-                filled.checkpoint_if_due()
-        machine.store.put_all([SCHEMA, msgspec.msgpack.encode(schema)])
-        for table, rows_count in counts.items():
-            machine.store.put_all([table.count_key, b"%d" % rows_count])
 
 
 @contextmanager
