@@ -6,6 +6,7 @@ from ropewalk.exports import lazy_exports
 
 if TYPE_CHECKING:
     from ropewalk.text import spreadsheet_cells
+    from ropewalk.text.amounts import split_amount
     from ropewalk.text.csv_tables import CsvRow, CsvTable
     from ropewalk.text.dates import AmbiguousDate, date_orders, in_zone, iso_moment
     from ropewalk.text.decoding import UnreadableText, decode, decode_blocks, split_lines, xml_encoding
@@ -27,6 +28,7 @@ __all__ = [
     "iso_moment",
     "normalize",
     "parse_number",
+    "split_amount",
     "split_lines",
     "spreadsheet_cells",
     "xml_encoding",

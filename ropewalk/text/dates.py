@@ -22,6 +22,9 @@ _IN_NUMBERS: Final = re.compile(
     re.IGNORECASE,
 )
 _MONTH: Final = re.compile("jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec", re.IGNORECASE)
+_SHORT_YEAR: Final = re.compile(r"([0-9]{1,2}[-./ ]{1,2}[a-z]{3,9}[-./ ]{1,2})([0-9]{2})((?:,? .*)?)", re.IGNORECASE)
+"""A date like 31-Jan-26, in which spreadsheets put the day first."""
+
 _CHARS_MAX: Final = 80
 _FIRST_DAY: Final = datetime.fromisoformat("0001-01-01")
 
@@ -37,19 +40,22 @@ def date_orders(text: str) -> tuple[str, ...]:
     return ("dmy",) * (int(found[3]) <= 12) + ("mdy",) * (int(found[1]) <= 12)
 
 
-def iso_moment(text: str, order: str | None = None, *, dotted_order: str | None = "dmy", century: str = "") -> str:
+def iso_moment(
+    text: str, order: str | None = None, *, dotted_order: str | None = "dmy", years_from: int | None = None
+) -> str:
     """Return a date and its time in RFC 3339's form, with an offset only if it has one. Raises ValueError.
 
-    Without an `order`, one like 01.02.2026 has the `dotted_order`. A year of two digits needs a `century`.
+    Without an `order`, one like 01.02.2026 has the `dotted_order`. A year of two digits is one of
+    the hundred that begin with `years_from`.
     """
     if (found := _IN_NUMBERS.fullmatch(text)) is None:
+        if short := _SHORT_YEAR.fullmatch(text):
+            text = f"{short[1]}{_whole_year(text, short[2], years_from)}{short[3]}"
         return _with_month_name(text).isoformat()
     year, separator, month, day, hour, minute, second, fraction, half, zone = found.groups("")
     if len(year) != len("2026"):
         if len(day) != len("2026"):
-            if len(century + day) != len("2026"):
-                raise ValueError(f"{text!r} needs a year of four digits")
-            day, dotted_order = century + day, None
+            day, dotted_order = _whole_year(text, day, years_from), None
         order = order or (dotted_order if separator == "." else None)
         if order is None:
             raise AmbiguousDate(f"{text!r} may begin with the day or the month. Use --date-order dmy or mdy")
@@ -67,6 +73,16 @@ def in_zone(moment: datetime, zone: tzinfo) -> datetime:
     if zone.utcoffset(moment) != zone.utcoffset(moment.replace(fold=1)):
         raise ValueError(f"{moment} is skipped or repeated when the clocks change in {zone}. Add its offset")
     return moment.replace(tzinfo=zone)
+
+
+def _whole_year(text: str, digits: str, years_from: int | None) -> str:
+    if len(digits) != len("26"):
+        raise ValueError(f"{text!r} needs a year of four digits")
+    if years_from is None:
+        raise ValueError(
+            f"{text!r} needs a year of four digits. Or use --years-from 2000, with an earlier year for birthdays"
+        )
+    return str(years_from + (int(digits) - years_from) % 100)
 
 
 def _with_month_name(text: str) -> datetime:

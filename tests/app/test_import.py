@@ -215,3 +215,37 @@ def test_lines_in_quotes_that_look_like_rows_need_a_dialect():
     text = 'id,name,balance\na,"12 inch,5\nb,cup,6\nc,disc 12",7\n'
     assert ["lines up to 4" in row.problem for row in rows(text)] == [True]
     assert [row.problem for row in rows(text, dialect="spreadsheet")] == [""]
+
+
+def test_a_point_that_may_separate_thousands_is_a_fraction_only_without_signs_of_that():
+    warnings = []
+    assert column("balance", "1.200", "950.000", warn=warnings.append) == ["1.200", "950.000"]
+    assert ["--decimal-mark" in each for each in warnings] == [True]
+    assert column("balance", "1.205", "950") == ["1.205", "950"]
+    assert column("balance", "1.200", "950", "0.750") == ["1.200", "950", "0.750"]
+    assert column("balance", "1.200", "950") == ["refused", "950"]
+    assert column("balance", "1.200", "950", decimal_mark=",") == ["1200", "950"]
+    assert column("balance", "1.205 €") == ["refused"]
+    assert "--decimal-mark" in rows("id,name,born,balance\na,b,31.01.2026,1.205\n")[0].problem
+
+
+def test_a_column_may_have_one_currency():
+    warnings = []
+    amounts = column("balance", '"$1,234.50 "', "($12.50)", "$ -", "7", warn=warnings.append)
+    assert (amounts, "amounts in $" in warnings[-1]) == (["1234.50", "-12.50", "0", "7"], True)
+    assert column("balance", "1.200 €", '"0,50- €"') == ["1200", "-0.50"]
+    assert "cents" in cell("visits", "$5")
+    with pytest.raises(Rejected, match=r"\$ in line 2 and € in line 3"):
+        column("balance", "$5.00", "5.00 €")
+
+
+def test_a_year_of_two_digits_needs_an_option():
+    assert "--years-from 2000" in cell("born", "31.01.26", date_order="dmy")
+    assert cell("born", "31.01.26", date_order="dmy", years_from=2000) == "2026-01-31"
+
+
+@pytest.mark.parametrize(("last", "dialect"), [(",,425", "spreadsheet"), ("Total,,7", "postgresql")])
+def test_the_dialect_that_a_refusal_names_takes_a_row_as_it_is(last, dialect):
+    text = f"id,name,visits\na,A,100\nb,B,250\nc,C,75\n{last}\n"
+    assert f"--dialect {dialect}" in rows(text)[-1].problem
+    assert [row.problem for row in rows(text, dialect=dialect)] == [""] * 4

@@ -4,7 +4,7 @@ from decimal import Decimal
 
 import pytest
 
-from ropewalk.text import AmbiguousDate, AmbiguousNumber, iso_moment, parse_number
+from ropewalk.text import AmbiguousDate, AmbiguousNumber, iso_moment, parse_number, split_amount
 
 
 @pytest.mark.parametrize("text", ["-1.234,50", "-1,234.5", "\u22121\u00a0234,5", "-1'234.50", "-1.2345e3"])
@@ -58,3 +58,32 @@ def test_the_order_of_day_and_month_is_not_guessed() -> None:
 def test_a_date_that_lacks_a_part_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match=r"not a date|needs a"):
         iso_moment(text)
+
+
+@pytest.mark.parametrize(
+    ("text", "number", "currency"),
+    [
+        ("$1,234.50 ", "1,234.50", "$"), ("1\u202f234,50\u00a0€", "1 234,50", "€"), ("CHF 1'234.-", "1'234.", "CHF"),
+        ("1.200,- €", "1.200,", "€"), ("-12,--", "-12,", ""),
+        ("-$12.50", "-12.50", "$"), ("US$ -12.50", "-12.50", "US$"), ("($12.50)", "-12.50", "$"),
+        ("$ (12.50)", "-12.50", "$"), ("12,50- €", "-12,50", "€"), ("(12.50)", "-12.50", ""), ("+5 kr.", "5", "kr."),
+        (" $ -   ", "0", "$"), ("- €", "0", "€"),
+    ],
+)  # fmt: skip
+def test_an_amount_is_read_as_spreadsheets_show_it(text: str, number: str, currency: str) -> None:
+    assert split_amount(text) == (number, currency)
+
+
+@pytest.mark.parametrize(
+    "text", ["$5 €", "(-5)", "-5-", "(5", "2.5 MIO", "5 CR", "5%", "$", "-", "EUR", "(1)2", "1e3"]
+)
+def test_other_text_is_no_amount(text: str) -> None:
+    assert split_amount(text) == (text, "")
+
+
+@pytest.mark.parametrize("text", ["31.01.{}", "31/1/{} 0:00", "31-Jan-{}", "31. Jan {} 00:00"])
+def test_a_year_of_two_digits_is_one_of_the_stated_hundred(text: str) -> None:
+    years = [iso_moment(text.format(each), "dmy", years_from=1930) for each in (29, 30)]
+    assert years == ["2029-01-31T00:00:00", "1930-01-31T00:00:00"]
+    with pytest.raises(ValueError, match="--years-from"):
+        iso_moment(text.format(26), "dmy")

@@ -80,8 +80,8 @@ class Imported(msgspec.Struct):
 @client_options
 def import_rows(
     *, command: str, file: Path, renamed: Mapping[str, str], ignored: Sequence[str], decimal_mark: str | None,
-    date_order: str | None, dialect: Dialect | None, encoding: str | None, revalidate: bool, zone: tzinfo | None,
-    name: str | None, resume: bool, again: bool, dry_run: bool, url: str, as_json: bool,
+    date_order: str | None, years_from: int | None, dialect: Dialect | None, encoding: str | None, revalidate: bool,
+    zone: tzinfo | None, name: str | None, resume: bool, again: bool, dry_run: bool, url: str, as_json: bool,
 ) -> None:  # fmt: skip
     """Send an app's COMMAND once for each row of FILE, which is CSV or JSON Lines.
 
@@ -102,7 +102,7 @@ def import_rows(
             described["components"].get("schemas", {}),
             renamed=renamed,
             ignored=ignored,
-            notation=Notation(decimal_mark, date_order, dialect=dialect, zone=zone),
+            notation=Notation(decimal_mark, date_order, dialect=dialect, years_from=years_from, zone=zone),
             tables=described["tables"],
             file_name=file.name,
             warn=warn,

@@ -80,7 +80,8 @@ _OF_ALL: Final = {"app", "who", "url", "as_json"}
 _OF_CHANGES: Final = {"table", "reason", "deletes", "dry_run", "yes", "again", "renamed", "ignored", "zone"}
 _OPTIONS: Final = {
     "statement": _OF_CHANGES | {"with_private"},
-    "file": _OF_CHANGES | {"decimal_mark", "date_order", "dialect", "encoding", "revalidate", "export", "overwrite"},
+    "file": _OF_CHANGES
+    | {"decimal_mark", "date_order", "years_from", "dialect", "encoding", "revalidate", "export", "overwrite"},
     "undone": {"reason", "dry_run", "yes"},
     "lists": set(),
 }
@@ -98,6 +99,7 @@ class _Request(NamedTuple):
     ignored: Sequence[str]
     decimal_mark: str | None
     date_order: str | None
+    years_from: int | None
     dialect: Dialect | None
     encoding: str | None
     revalidate: bool
@@ -309,6 +311,7 @@ def _fill(plan: RepairPlan, request: _Request, session: SqlSession) -> None:
             request.decimal_mark,
             request.date_order,
             dialect=request.dialect,
+            years_from=request.years_from,
             zone=request.zone,
             marks="remove" if etags else "refuse",
         ),

@@ -55,6 +55,12 @@ file_options: Final = stacked(
         "--date-order", type=click.Choice(["dmy", "mdy"]), help="For dates such as 01/02/2026 in a CSV file."
     ),
     click.option(
+        "--years-from",
+        type=click.IntRange(1000, 9900),
+        metavar="YEAR",
+        help="For dates such as 31.01.26 in a CSV file: the first of the hundred years that they may be in.",
+    ),
+    click.option(
         "--dialect", type=click.Choice(get_args(Dialect)), help="What wrote the CSV file. Default: detected."
     ),
     encoding_option(),

@@ -4,11 +4,18 @@ Promise:    a decision that changes what a cell means is reported.
 Checked by: tests/app/test_import.py
 """
 
-from collections.abc import Callable, Mapping
+import re
+from collections.abc import Callable, Collection, Mapping
+from typing import Final
 
 from ropewalk.app.data_tools.imports.csv_records import NEEDS_QUOTES
 from ropewalk.app.database.rows.cells import Clue, Column, Dialect, Notation
+from ropewalk.errors import Rejected
+from ropewalk.text.amounts import split_amount
 from ropewalk.text.csv_tables import CsvRow, CsvTable
+from ropewalk.text.spreadsheet_cells import unmarked
+
+_DOTTED_DATE: Final = re.compile(r"(?<![0-9.])[0-3]?[0-9]\.[01]?[0-9]\.(?:19|20)[0-9]{2}(?![0-9.])")
 
 
 def survey(
@@ -17,11 +24,15 @@ def survey(
     given: Notation,
     warn: Callable[[str], None],
 ) -> dict[int, Notation]:
-    """Return the notation of each column, by its place. What the user has `given` takes precedence."""
+    """Return the notation of each column, by its place. What the user has `given` takes precedence.
+
+    Raises Rejected if a column has two currencies.
+    """
+    currencies: dict[int, dict[str, int]] = {place: {} for place in columns}
     first_lines: dict[int, dict[Clue, int]] = {place: {} for place in columns}
     in_file: set[Clue] = set()
     unclear_line = 0
-    for row in () if given.dialect == "export" else table.rows(trusts_quotes=True):
+    for row in () if given.dialect == "export" else table.rows(is_trusted=True):
         if row.problem or not row.cells:
             continue
         if not given.dialect:
@@ -31,17 +42,62 @@ def survey(
         for place, (_, column) in columns.items():
             if row.cells[place] and (clue := column.clue_in(row.cells[place])):
                 first_lines[place].setdefault(clue, row.line)
+                if column.is_number and not column.is_whole:
+                    _note_amount(row.cells[place], row.line, clue, first_lines[place], currencies[place])
+        if Clue.DOTTED_DATE not in in_file and _DOTTED_DATE.search(row.text):
+            in_file.add(Clue.DOTTED_DATE)
     in_file.update(*first_lines.values())
     # Whole numbers have no fractions that could show their decimal mark.
     marks = {clue: line for each in first_lines.values() for clue, line in each.items() if clue.value in (".", ",")}
     for place, (_, column) in columns.items():
         if column.is_whole and marks.keys().isdisjoint(first_lines[place]):
             first_lines[place] |= marks
-    common = given._replace(
-        dialect=given.dialect or _dialect(in_file, unclear_line, warn),
-        has_decimal_commas=Clue.DECIMAL_COMMA in in_file,
-    )
-    return {place: _notation(columns[place][0], clues, common, warn) for place, clues in first_lines.items()}
+    common = given._replace(dialect=given.dialect or _dialect(in_file, unclear_line, warn))
+    notations = {}
+    for place, (name, column) in columns.items():
+        notation = _notation(name, first_lines[place], common, warn)
+        notation = notation._replace(currency=_currency(name, currencies[place], warn))
+        if (
+            not notation.decimal_mark
+            and not column.is_whole
+            and _has_fractions(notation, first_lines[place], in_file)
+        ):
+            line = first_lines[place][Clue.AMBIGUOUS_POINT]
+            warn(f"Reading the point in `{name}` of line {line} as the decimal mark. See --decimal-mark.")
+            notation = notation._replace(has_fractions=True)
+        notations[place] = notation
+    return notations
+
+
+def _note_amount(cell: str, line: int, clue: Clue, first_lines: dict[Clue, int], currencies: dict[str, int]) -> None:
+    number, currency = split_amount(unmarked(cell))
+    if currency and len(currencies) <= 1:
+        currencies.setdefault(currency, line)
+    if clue is Clue.AMBIGUOUS_POINT and number.endswith("0"):
+        first_lines.setdefault(Clue.LAST_ZERO, line)
+
+
+def _currency(name: str, first_lines: Mapping[str, int], warn: Callable[[str], None]) -> str:
+    """Return the currency of a column's amounts, if they have one. Raises Rejected if they have several."""
+    if len(first_lines) > 1:
+        listed = " and ".join(f"{currency} in line {line}" for currency, line in first_lines.items())
+        raise Rejected(f"`{name}` has {listed}. Convert its amounts, or put the currency into a column of its own.")
+    for currency in first_lines:
+        warn(f"Reading `{name}` as amounts in {currency}. The app gets only their numbers.")
+    return "".join(first_lines)
+
+
+def _has_fractions(notation: Notation, in_column: Collection[Clue], in_file: Collection[Clue]) -> bool:
+    """Return True if a column whose points could all separate thousands has fractions.
+
+    Programs write points in a file with commas between its cells. But so does a German sheet, for its thousands.
+    """
+    if Clue.AMBIGUOUS_POINT not in in_column or notation.delimiter != "," or notation.currency:
+        return False
+    # No program writes 1.200 for 1.2 beside a plain 950.
+    if Clue.DECIMAL_COMMA in in_file or (Clue.LAST_ZERO in in_column and Clue.WHOLE in in_column):
+        return False
+    return Clue.DECIMAL_POINT in in_file or Clue.DOTTED_DATE not in in_file
 
 
 def _note_dialect(row: CsvRow, table: CsvTable, columns: Mapping[int, tuple[str, Column]], clues: set[Clue]) -> None:

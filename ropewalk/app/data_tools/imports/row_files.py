@@ -188,7 +188,7 @@ class RowReader:
         return any(fields.issubset(columns) for fields in self._validated)
 
     def _table_in(self, lines: Iterable[str]) -> CsvTable:
-        return CsvTable(lines, lambda names: sum(map(bool, map(self._parameter, names))))
+        return CsvTable(lines, lambda names: sum(map(bool, map(self._parameter, names))), has_dialects=True)
 
     def _parameter(self, column: str) -> str | None:
         """Return the parameter for a column, an empty text if it is ignored, or None if it is unknown."""
@@ -232,7 +232,7 @@ class RowReader:
         is_verbatim, is_exported = dialect != "spreadsheet", dialect == "export" or EXACT in header
         may_be_exported = self._has_validated_fields(header)
         for row in table.rows(
-            is_verbatim=is_verbatim, trusts_quotes=dialect == "export" or bool(self._notation.dialect)
+            is_verbatim=is_verbatim, is_trusted=dialect == "export" or bool(self._notation.dialect)
         ):
             if row.problem:
                 yield Row(row.line, problem=row.problem)

@@ -2,6 +2,7 @@
 
     "1.234,50"  "1,234.50"  "1 234.5"       1234.5
     "1,234"  "01/02/2026"                   ambiguous: refused, unless an option or the rest of the column decides
+    "$1,234.50"  "(12.50)"                  1234.5 and -12.5, if the column has one currency
     "'00123"                                the text 00123, if the file comes from an export
 
 The app validates the value. This module only undoes what spreadsheets and locales do to it.
@@ -22,6 +23,7 @@ import msgspec
 
 from ropewalk.app.database.rows.postgres_cells import iso_duration, parse_array
 from ropewalk.errors import abridged
+from ropewalk.text.amounts import split_amount
 from ropewalk.text.dates import date_orders, iso_moment
 from ropewalk.text.numbers import AmbiguousNumber, decimal_marks, parse_number
 from ropewalk.text.spreadsheet_cells import ERRORS, FALSE, SHORTENED, TRUE, unmarked
@@ -51,6 +53,9 @@ class Clue(Enum):
 
     AMBIGUOUS = auto()
     AMBIGUOUS_POINT = auto()
+    WHOLE = auto()
+    LAST_ZERO = auto()
+    DOTTED_DATE = auto()
     POSTGRESQL = auto()
     NOT_POSTGRESQL = auto()
     NOT_JSON = auto()
@@ -67,14 +72,17 @@ class Clue(Enum):
 class Notation(NamedTuple):
     """How a column writes its values, as far as the user's options and `csv_survey` have decided it.
 
-    `marks` says what to do with an apostrophe that an export may have put before a text.
+    `marks` says what to do with an apostrophe that an export may have put before a text. `currency` is that of the
+    column's amounts. With `has_fractions`, a number like 1.200 is one even without a `decimal_mark`.
     """
 
     decimal_mark: str | None = None
     date_order: str | None = None
     delimiter: str = ","
     dialect: Dialect | None = None
-    has_decimal_commas: bool = False
+    years_from: int | None = None
+    currency: str = ""
+    has_fractions: bool = False
     has_months_first: bool = False
     is_json: bool = False
     zone: tzinfo | None = None
@@ -103,6 +111,7 @@ class Column:
         )
         self.is_text = self._kind in ("string", "base64", "binary")
         self.is_whole = self._kind == "integer"
+        self.is_number = self._kind in ("integer", "number", "decimal")
         self.is_moment = self._kind == "date-time"
         self._is_open = self._is_any or (len(kinds) > 1 and kinds != {"number", "integer"})
         self._is_open |= len(set(map(type, self._words))) > 1
@@ -117,11 +126,8 @@ class Column:
         if self._is_any:
             return None if json_in(cell) else Clue.NOT_JSON
         match self._kind:
-            case "integer" | "number" | "decimal" if not cell.isdigit():
-                if len(marks := decimal_marks(unmarked(cell))) == 1:
-                    return Clue(marks)
-                if marks and cell[-4:-3] in (".", ","):
-                    return Clue.AMBIGUOUS if "," in cell else Clue.AMBIGUOUS_POINT
+            case "integer" | "number" | "decimal":
+                return _clue_in_number(cell)
             case "date" | "date-time" if orders := date_orders(unmarked(cell)):
                 return Clue(orders[0]) if len(orders) == 1 else Clue.AMBIGUOUS
             case "string" if _may_be_marked(cell):
@@ -334,12 +340,26 @@ def _may_be_marked(cell: str) -> bool:
     return cell.startswith("'") and unmarked(cell) != cell and not _CLOSING_QUOTE.search(cell.lstrip("'"))
 
 
+def _clue_in_number(cell: str) -> Clue | None:
+    if cell.isdigit():
+        return Clue.WHOLE
+    number = split_amount(unmarked(cell)).number
+    marks = decimal_marks(number)
+    if marks != ".,":
+        return Clue(marks) if marks else None
+    if number[-4:-3] not in (".", ","):
+        return Clue.WHOLE
+    return Clue.AMBIGUOUS if "," in number else Clue.AMBIGUOUS_POINT
+
+
 def _number(text: str, notation: Notation, *, is_whole: bool = False) -> Decimal:
+    number, currency = split_amount(text)
+    if currency and is_whole:
+        raise ValueError(f"{abridged(text)} has a currency, but an integer may count cents. Write only the number")
     try:
-        return parse_number(text, notation.decimal_mark)
+        return parse_number(number if currency in ("", notation.currency) else text, notation.decimal_mark)
     except AmbiguousNumber as both:
-        # A file that has commas between its cells has points in its numbers.
-        if is_whole or both.mark != "." or notation.delimiter != "," or notation.has_decimal_commas:
+        if is_whole or both.mark != "." or not notation.has_fractions:
             raise ValueError(f"{both}. Use --decimal-mark . or --decimal-mark ,") from None
         return both.fraction
     except ValueError as error:
@@ -350,7 +370,8 @@ def _moment(text: str, notation: Notation, *, has_time: bool) -> str:
     """Return a date, or a date and a time, in RFC 3339's form."""
     if not has_time and _PLAIN_DATE.fullmatch(text):
         return text
-    moment = iso_moment(text, notation.date_order, dotted_order=None if notation.has_months_first else "dmy")
+    dotted_order = None if notation.has_months_first else "dmy"
+    moment = iso_moment(text, notation.date_order, dotted_order=dotted_order, years_from=notation.years_from)
     if has_time:
         return moment
     date, _, clock = moment.partition("T")

@@ -15,11 +15,9 @@ from typing import Final
 from ropewalk.systems.commerce.catalogue.limits import PRICE_MAX, SKU_CHARS_MAX
 from ropewalk.systems.commerce.currencies import USUAL_DECIMALS
 from ropewalk.systems.commerce.stock.limits import UNITS_MAX
-from ropewalk.text import AmbiguousNumber, parse_number, spreadsheet_cells
+from ropewalk.text import AmbiguousNumber, parse_number, split_amount, spreadsheet_cells
 
 _PLAIN_PRICE: Final = re.compile(r"[0-9]{1,9}\.[0-9]{2}")
-_SYMBOL: Final = r"(?:[A-Z]{3}|[A-Z]{0,2}[$€£¥₹₩₺₽₴₫₦₱฿₪]|kr\.?|zł|Kč|Fr\.)"
-_AMOUNT: Final = re.compile(rf"{_SYMBOL}?\s*([^eE]*?)\s*{_SYMBOL}?")
 
 _SHOWN_MAX: Final = 60
 
@@ -127,9 +125,11 @@ def _parts(text: str, example: str, places: int, separator: str) -> tuple[str, s
 
     The number has up to `places` decimal places. `separator` is the file's separator of thousands, if it is known.
     """
-    found = _AMOUNT.fullmatch(text.removeprefix("'")) if len(text) <= _SHOWN_MAX else None
-    digits = found[1] if found else ""
-    if digits.startswith(("-", "\u2212", "(")):
+    digits = split_amount(text.removeprefix("'")).number
+    if len(text) > _SHOWN_MAX or "e" in digits.lower():
+        # A spreadsheet rounds a number that it shows with an exponent.
+        digits = ""
+    if digits.startswith("-"):
         raise BadCell(f"{quoted(text)} is less than 0. Write a number like {example}.")
     try:
         number = parse_number(digits)

@@ -173,11 +173,11 @@ class _TimeReader:
                 f"{text!r} has no time of day. Write it like 2026-01-31T09:10:11Z, or in seconds since 1970"
             )
         try:
-            moment = iso_moment(text, self._order, dotted_order=None, century="20")
+            moment = iso_moment(text, self._order, dotted_order=None, years_from=2000)
         except AmbiguousDate:
             orders = (date_orders(_time_text(record)) for _, record in self._records())
             self._order = next((each[0] for each in orders if len(each) == 1), None)
-            moment = iso_moment(text, self._order, century="20")
+            moment = iso_moment(text, self._order, years_from=2000)
             self._order = self._order or "dmy"
         try:
             time = datetime.fromisoformat(moment)
