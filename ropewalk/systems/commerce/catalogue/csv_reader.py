@@ -13,7 +13,7 @@ Checked by: tests/systems/commerce/catalogue/test_csv_reader.py
 """
 
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence, Set
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
 from functools import lru_cache, partial
 from itertools import compress
 from operator import itemgetter
@@ -53,11 +53,13 @@ from ropewalk.systems.commerce.catalogue.limits import (
 )
 from ropewalk.systems.commerce.catalogue.messages import (
     DECIMALS,
+    SHARED_SKU,
     UNTRACKED,
     Picture,
     ProductRows,
     Unfit,
     VariantRow,
+    cells_of,
     encoded,
 )
 from ropewalk.systems.commerce.catalogue.state import OPTION_VALUES, is_on_sale, options_of, variant_id
@@ -78,6 +80,9 @@ _ONLY_VARIANTS: Final = ("price", "barcode", "option1_value", "option2_value", "
 
 _CODES: Final = frozenset({"handle", "sku", "barcode", "quantity", *OPTION_VALUES})
 """The columns in which an apostrophe before a number is a mark, also outside the shop's own export."""
+
+_IMPLIED: Final = {DECIMALS: "price", UNTRACKED: "tracker", SHARED_SKU: "sku"}
+"""The stored cells that a file sets or removes by another column."""
 
 _LINE_WORK: Final = 60
 """The effort of reading a line, besides that for its bytes."""
@@ -139,16 +144,20 @@ class Reading:
 
     `names` are its columns. `still_counted` counts the rows whose blank tracker was overruled by their quantity.
     `flawed` are the handles of the products with a bad row so far. `ignored` has the cells that have no effect.
+
+    `shared` are the SKUs that several variants have. Each of those gets an id, as if it had no SKU. A repeat shows
+    only at its second row, so read the file again with the `shared` of the first reading.
     """
 
-    def __init__(self, lines: Iterator[str], decimals: int = USUAL_DECIMALS) -> None:
+    def __init__(self, lines: Iterator[str], decimals: int = USUAL_DECIMALS, shared: Iterable[str] = ()) -> None:
+        self.shared = dict.fromkeys(shared)
         self.errors: list[Error] = []
         self.unlisted = self.still_counted = 0
         self._table = table_of(lines, kind="product CSV", needs="Price")
         self._work = 0
         columns = _columns(self._table.header)
         self.ignored = IgnoredCells(self._table.header)
-        implied = [name for name, column in ((DECIMALS, "price"), (UNTRACKED, "tracker")) if column in columns]
+        implied = [name for name, column in _IMPLIED.items() if column in columns]
         self.names: Sequence[str] = [*columns, *implied]
         thousands = thousands_of(self._table)
         self._minor_of = lru_cache(_SAME_KEPT)(partial(cents_of, decimals=decimals, thousands=thousands))
@@ -351,17 +360,19 @@ class Reading:
         except BadCell as error:
             raise _BadColumn(name, str(error)) from None
         cells, options, joined = self._of_variant.variant(texts, size)
-        is_unnamed = not sku
-        if is_unnamed:
-            sku = variant_id(handle, options)
-        if sku in self._lines:
-            if is_unnamed:
-                raise _same_options(self._lines[sku])
-            raise _BadColumn(
-                "sku", f"{quoted(sku)} is in line {self._lines[sku]} too. Give each variant its own SKU."
-            )
-        if joined and (first := self._option_lines.setdefault(handle + joined, line)) != line:
+        # Without options, only the SKU tells a product's variants apart.
+        if (first := self._option_lines.setdefault(handle + (joined or f"\0{sku}"), line)) != line:
+            if sku and not joined:
+                raise _BadColumn("sku", f"{quoted(sku)} is in line {first} too. Give each variant its own SKU.")
             raise _same_options(first)
+        if sku in self._lines:
+            self.shared[sku] = None
+        is_unnamed = not sku or sku in self.shared
+        if is_unnamed:
+            cells = encoded({**cells_of(cells), SHARED_SKU: sku}) if sku else cells
+            sku = variant_id(handle, options)
+            if sku in self._lines:
+                raise _same_options(self._lines[sku])
         self._units[sku] = units
         self._lines[sku] = line
         if not quantity:

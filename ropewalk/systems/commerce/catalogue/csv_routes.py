@@ -39,6 +39,7 @@ from ropewalk.systems.commerce.catalogue.limits import FILE_BYTES_MAX
 from ropewalk.systems.commerce.catalogue.messages import (
     HELD,
     OTHER,
+    SHARED_SKU,
     UNTRACKED,
     GetColumns,
     ProductRows,
@@ -97,7 +98,9 @@ def _rows(product: ProductRows, units: Mapping[str, int]) -> Iterator[Mapping[st
 def _variant_cells(handle: str, variant: VariantRow, units: int) -> Mapping[str, str]:
     cells = cells_of(variant.cells)
     cells |= {"barcode": variant.barcode, "price": price_text(variant.price or 0, decimals_in(cells))}
-    if variant.sku != variant_id(handle, options_of(cells)):
+    if SHARED_SKU in cells:
+        cells["sku"] = cells[SHARED_SKU]
+    elif variant.sku != variant_id(handle, options_of(cells)):
         cells["sku"] = variant.sku
     if UNTRACKED not in cells:
         cells |= {"quantity": str(units), "tracker": cells.get("tracker", TRACKER)}

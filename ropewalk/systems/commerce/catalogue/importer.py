@@ -80,19 +80,15 @@ async def import_file(
 
     Raises Problem (400) if it is not a product CSV, and OutcomeUnknown if only a part was written.
     """
-    reading = Reading(lines_of(file, encoding), decimals_of(await currency_of(node, deadline_s=terms.left_s)))
-    writing = _Writing(node, reading, BulkWriter(terms, dry_run=dry_run))
+    decimals = decimals_of(await currency_of(node, deadline_s=terms.left_s))
+    reading = Reading(lines_of(file, encoding), decimals)
     with SpooledTemporaryFile(_PIECE_BYTES) as spool:
-        sizes: list[int] = []
-        flawed: set[str] = set()
-        variants: Counter[str] = Counter()
-        for batch in reading.batches():
-            sizes.append(spool.write(msgspec.msgpack.encode(batch)))
-            flawed |= await _continued_in_conflict(node, reading, batch, terms)
-            for each in batch.products:
-                variants[each.handle] += len(each.variants)
-            await asyncio.sleep(0)
-        flawed |= reading.flawed | {handle for handle, count in variants.items() if count > VARIANTS_MAX}
+        sizes, flawed = await _spool_batches(node, reading, spool, terms)
+        if reading.shared:
+            file.seek(0)
+            reading = Reading(lines_of(file, encoding), decimals, reading.shared)
+            sizes, flawed = await _spool_batches(node, reading, spool, terms)
+        writing = _Writing(node, reading, BulkWriter(terms, dry_run=dry_run))
         spool.seek(0)
         async with open_tasks() as tasks:
             written: deque[asyncio.Task[None]] = deque()
@@ -108,6 +104,23 @@ async def import_file(
     if not dry_run:
         report_ignored(node, reading.ignored.found, source="an import")
     return Reply(writing.result(), writing.writer.token)
+
+
+async def _spool_batches(
+    node: ServiceHandle, reading: Reading, spool: IO[bytes], terms: CallOptions
+) -> tuple[list[int], set[str]]:
+    """Write all batches to `spool`. Return their sizes, and the handles of the products that have a bad row."""
+    sizes: list[int] = []
+    flawed: set[str] = set()
+    variants: Counter[str] = Counter()
+    spool.seek(0)
+    for batch in reading.batches():
+        sizes.append(spool.write(msgspec.msgpack.encode(batch)))
+        flawed |= await _continued_in_conflict(node, reading, batch, terms)
+        for each in batch.products:
+            variants[each.handle] += len(each.variants)
+        await asyncio.sleep(0)
+    return sizes, flawed | reading.flawed | {handle for handle, count in variants.items() if count > VARIANTS_MAX}
 
 
 async def _continued_in_conflict(node: ServiceHandle, reading: Reading, batch: Batch, terms: CallOptions) -> set[str]:
@@ -257,6 +270,11 @@ class _Writing:
         others = [name.removeprefix(OTHER) for name in names if name.startswith(OTHER)]
         for subjects, what, advice in (
             (list(self._held), "Products kept off sale because of a bad row", "Correct it, and import again."),
+            (
+                list(self._reading.shared),
+                "SKUs that several variants share",
+                "Each has an id and a stock of its own.",
+            ),
             (self._differing, "Quantities not applied because the SKU has stock already", _STOCKTAKE),
             (self._below_zero, "Quantities below 0 that count as 0", "Only the policy continue allows backorders."),
             (self._untracked, "Variants that are no longer counted", "Their inventory tracker is blank."),

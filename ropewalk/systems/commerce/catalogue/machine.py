@@ -45,13 +45,16 @@ from ropewalk.systems.commerce.currencies import USUAL_DECIMALS
 
 _OPTIONS: Final = ("option1", "option2", "option3")
 _FILE: Final = "file"
+_UNKNOWN_SKU_ADVICE: Final = "Import its product first. If variants share it, give their handle and options too."
 
 
 def apply(state: Values, entry: Entry[messages.Command]) -> Applied[Value]:
     """Apply one command."""
     match entry.command:
         case messages.PutProducts() as command:
-            return (Updating if entry.version >= messages.HAS_VARIANT_IDS else Putting)(state, command).result()
+            if entry.version < messages.HAS_VARIANT_IDS:
+                return Putting(state, command).result()
+            return Updating(state, command, finds_shared=entry.version >= messages.FINDS_SHARED_SKUS).result()
         case messages.PatchVariant() as command:
             return _patch(state, command, entry.version)
         case messages.SetAvailability(skus):
@@ -215,7 +218,7 @@ def _identify(
     handle, sku = reference.handle, reference.sku
     if not handle:
         is_known = isinstance(state.get(variant_key(sku)), Sold)
-        return (sku, "") if is_known else ("", f"There is no SKU {sku!r}. Import its product first.")
+        return (sku, "") if is_known else ("", f"There is no SKU {sku!r}. {_UNKNOWN_SKU_ADVICE}")
     kept = state.get(product_key(handle))
     if not isinstance(kept, Kept):
         return "", f"There is no product {handle!r}. Import it first."
@@ -224,8 +227,11 @@ def _identify(
     wanted = [(at, option_key(value)) for at, value in enumerate(reference.options) if value is not None]
     if sku in options[handle] and not any(value for _, value in wanted):
         return sku, ""
-    candidates = {each: options[handle][each] for each in ([sku] if sku else kept.skus) if each in options[handle]}
-    matches = [each for each, values in candidates.items() if all(values[at] == value for at, value in wanted)]
+    matches = [each for each, values in options[handle].items() if all(values[at] == value for at, value in wanted)]
+    if sku:
+        matches = [
+            each for each in matches if sku in (each, cells_of(_sold(state, each).cells).get(messages.SHARED_SKU))
+        ]
     if len(matches) == 1:
         return matches[0], ""
     if matches:

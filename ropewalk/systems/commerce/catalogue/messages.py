@@ -18,14 +18,16 @@ from ropewalk.core import ROWS_DEFAULT, Refused, encode_value
 from ropewalk.systems.commerce.currencies import USUAL_DECIMALS
 from ropewalk.systems.commerce.stock.messages import Policy
 
-RULES: Final = 3
+RULES: Final = 4
 """The machine's version.
 
 Version 2 identifies a variant by its handle and options, and takes no SKU from another. Version 3 has availability.
+Version 4 finds a variant with a shared SKU in a file that has that SKU only once.
 """
 
 HAS_VARIANT_IDS: Final = 2
 HAS_AVAILABILITY: Final = 3
+FINDS_SHARED_SKUS: Final = 4
 
 CHANGED: Final = "changed"
 SUBJECT: Final = "products"
@@ -43,6 +45,9 @@ UNTRACKED: Final = "untracked"
 
 FORMER_SKUS: Final = "former_skus"
 """The cell with a variant's earlier SKUs, one a line."""
+
+SHARED_SKU: Final = "shared_sku"
+"""The cell with the SKU that a variant's file gave to others too. Such a variant has an id, as one without a SKU."""
 
 HELD: Final = "held"
 """The cell that keeps a product off sale because its file had a bad row."""
@@ -69,7 +74,7 @@ class VariantRow(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A variant as given in a file.
 
     `price` is None if the file has no prices. `cells` are its other non-blank cells, by column: see `cells_of`.
-    With `is_unnamed` the file has no SKU, and `sku` is the id that a new variant gets.
+    With `is_unnamed` the file has no SKU of its own for it, and `sku` is the id that a new variant gets.
     """
 
     sku: str

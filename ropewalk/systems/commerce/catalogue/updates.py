@@ -4,6 +4,7 @@
     is in this product                that one, unless another has the row's new options
     is or was in another product      none: the row is refused
     is new, or blank                  the one with the row's options, which takes a new SKU; else a new one
+    is shared with other variants     the one with the row's options, which keeps its id; else a new one
 
 Pure:       no I/O, clock or randomness.
 Promise:    no product or variant is deleted; a product with a bad row is on sale only if it was before.
@@ -20,7 +21,7 @@ from ropewalk.core import Refused
 from ropewalk.systems.commerce.catalogue import messages
 from ropewalk.systems.commerce.catalogue.cells import price_text
 from ropewalk.systems.commerce.catalogue.limits import CHANGES_MAX, COLUMNS_MAX, PICTURES_MAX, VARIANTS_MAX
-from ropewalk.systems.commerce.catalogue.messages import FORMER_SKUS, HELD, cells_of, encoded
+from ropewalk.systems.commerce.catalogue.messages import FORMER_SKUS, HELD, SHARED_SKU, cells_of, encoded
 from ropewalk.systems.commerce.catalogue.state import (
     COLUMNS_KEY,
     OPTION_VALUES,
@@ -40,7 +41,7 @@ from ropewalk.systems.commerce.catalogue.state import (
 )
 from ropewalk.systems.commerce.stock.messages import Policy
 
-_INTERNAL: Final = (messages.DECIMALS, messages.UNTRACKED, FORMER_SKUS, HELD, "tracker")
+_INTERNAL: Final = (messages.DECIMALS, messages.UNTRACKED, FORMER_SKUS, HELD, SHARED_SKU, "tracker")
 """The cells that a list of changes shows only by their effect."""
 
 _DETAIL_CHARS_MAX: Final = 200
@@ -182,8 +183,11 @@ class Putting:
 class Updating(Putting):
     """The working state of one `PutProducts` command, by the current rules."""
 
-    def __init__(self, state: Values, command: messages.PutProducts, *, lists_added: bool = False) -> None:
+    def __init__(
+        self, state: Values, command: messages.PutProducts, *, lists_added: bool = False, finds_shared: bool = True
+    ) -> None:
         super().__init__(state, command)
+        self._finds_shared = finds_shared
         self._lists_added = lists_added
         self._option_columns = [name for name in OPTION_VALUES if name in self._columns]
         self._flawed = dict.fromkeys(command.flawed)
@@ -261,8 +265,12 @@ class Updating(Putting):
             try:
                 stored = self._identify(row, cast("Sold | Retired | None", named), skus)
             except _Conflict as conflict:
-                self._refuse(handle, sku, conflict.column, str(conflict))
-                return
+                stored = self._sharing(row, skus) if self._finds_shared else ""
+                if not stored:
+                    self._refuse(handle, sku, conflict.column, str(conflict))
+                    return
+                cells = encoded({**cells_of(row.cells), SHARED_SKU: sku})
+                row = msgspec.structs.replace(row, cells=cells, is_unnamed=True)
             if stored:
                 self._update(stored, row, skus)
                 return
@@ -306,6 +314,12 @@ class Updating(Putting):
         if stored in matches:
             matches.remove(stored)
         return stored
+
+    def _sharing(self, row: messages.VariantRow, skus: list[str]) -> str:
+        """Return the id of the variant with a row's options that has shared its SKU so far, or an empty string."""
+        matches = self._unclaimed(skus).get(options_of(cells_of(row.cells), self._option_columns), [])
+        sharing = [each for each in matches if self._cells_of(each).get(SHARED_SKU) == row.sku]
+        return sharing[0] if len(sharing) == 1 else ""
 
     def _match(self, row: messages.VariantRow, matches: list[str], options: Sequence[str], skus: list[str]) -> str:
         """Choose the variant of a row whose SKU is new or blank, among the `matches` with its options."""

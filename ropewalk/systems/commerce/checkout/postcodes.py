@@ -30,6 +30,17 @@ _AREAS_BY_STATE: Final = {
     state: [(each[:3], each[-3:]) for each in areas] for state, *areas in map(str.split, _ZIP_AREAS.split(";"))
 }
 
+_BORDERS: Final = """
+AL FL GA MS TN; AR LA MO MS OK TN TX; AZ CA CO NM NV UT; CA NV OR; CO KS NE NM OK UT WY; CT MA NY RI; DC MD VA;
+DE MD NJ PA; FL GA; GA NC SC TN; IA IL MN MO NE SD WI; ID MT NV OR UT WA WY; IL IN KY MO WI; IN KY MI OH;
+KS MO NE OK; KY MO OH TN VA WV; LA MS TX; MA NH NY RI VT; MD PA VA WV; ME NH; MI OH WI; MN ND SD WI; MO NE OK TN;
+MS TN; MT ND SD WY; NC SC TN VA; ND SD; NE SD WY; NH VT; NJ NY PA; NM OK TX UT; NV OR UT; NY PA VT; OH PA WV; OK TX;
+OR WA; PA WV; SD WY; TN VA; UT WY; VA WV
+"""
+"""Each state with the later ones in the alphabet that it borders."""
+
+_NEIGHBOURS: Final = [{state, other} for state, *others in map(str.split, _BORDERS.split(";")) for other in others]
+
 _BRITISH: Final = re.compile(r"(([A-Z]{1,2})[0-9]{1,2})[A-Z]?(?=[0-9][A-Z]{2}$)")
 """The outward code of a whole British postcode, with its district and its area: `EC1A`, `EC1` and `EC`."""
 
@@ -52,6 +63,13 @@ def is_in_state(beginning: str, state: str) -> bool:
     digits = beginning[:3]
     areas = _AREAS_BY_STATE.get(state)
     return areas is None or any(first[: len(digits)] <= digits <= last[: len(digits)] for first, last in areas)
+
+
+def may_reach_state(zip_code: str, state: str) -> bool:
+    """Return True if a ZIP code is of a state, or of one that borders it, since a few reach across."""
+    if is_in_state(zip_code, state):
+        return True
+    return any(is_in_state(zip_code, each) for pair in _NEIGHBOURS if state in pair for each in pair)
 
 
 def beginnings(postcode: str) -> list[str]:

@@ -32,13 +32,7 @@ _CodedRates = dict[tuple[str, str, str], LocalRate]
 def ambiguities_in(settings: TaxSettings) -> list[str]:
     """Return the reasons to refuse settings that pass `mistake_in_tax`. Each begins with the path of its field."""
     rates = list(settings.local_rates())
-    reasons = [*_short_postcodes(settings, rates), *_similar_titles(rates), *_hidden_rates(settings, rates)]
-    if settings.shipping_follows_goods and not any(rate.on_shipping for rate in settings.rates):
-        reasons.append(
-            "tax.shipping_follows_goods: No rate has on_shipping, so shipping would not be taxed. "
-            "Set on_shipping, or remove this option."
-        )
-    return reasons
+    return [*_short_postcodes(settings, rates), *_similar_titles(rates), *_hidden_rates(settings, rates)]
 
 
 def _hidden_rates(settings: TaxSettings, local_rates: Sequence[LocalRate]) -> Iterator[str]:

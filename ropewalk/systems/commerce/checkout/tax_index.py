@@ -18,7 +18,13 @@ import msgspec
 from ropewalk.core import keys_after
 from ropewalk.systems.commerce.checkout.countries import country_code, folded
 from ropewalk.systems.commerce.checkout.documents import Address
-from ropewalk.systems.commerce.checkout.postcodes import ZIP_DIGITS, beginnings, british_beginnings, lacks_digits
+from ropewalk.systems.commerce.checkout.postcodes import (
+    ZIP_DIGITS,
+    beginnings,
+    british_beginnings,
+    lacks_digits,
+    may_reach_state,
+)
 from ropewalk.systems.commerce.checkout.regions import region_name
 from ropewalk.systems.commerce.checkout.tax_rates import POSTCODE_LENGTH_MAX, LocalRate, TaxSettings, rates_for
 
@@ -92,7 +98,7 @@ def tax_at(
     country = country_code(address.address_country)
     if country is None:
         return UnclearAddress("address_country", "Use a code of ISO 3166-1, such as US.")
-    areas = [_area(country, "")]
+    areas, region = [_area(country, "")], None
 
     regions = index.get(f"tax/{country}")
     if isinstance(regions, TaxRegions):
@@ -115,7 +121,20 @@ def tax_at(
         if not _is_uniform(index, areas, postcode):
             return UnclearAddress("postal_code", "Rates differ within this ZIP code. Use the ZIP+4 code.")
     rates, overriding = _rates_at(index, areas, matching)
+    if country == "US" and region and _is_elsewhere(postcode, region, rates):
+        return UnclearAddress("postal_code", f"This ZIP code is not in {region}. Correct it, or the state.")
     return LocalTax(rates, included, overriding, shipping_follows_goods)
+
+
+def _is_elsewhere(postcode: str, state: str, rates: Sequence[LocalRate]) -> bool:
+    """Return True if a whole ZIP code contradicts its state, and none of that state's `rates` names it."""
+    if (
+        len(postcode) not in (ZIP_DIGITS, ZIP_DIGITS + 4)
+        or not postcode.isdigit()
+        or may_reach_state(postcode, state)
+    ):
+        return False
+    return not any(rate.region and rate.postcode for rate in rates)
 
 
 def _rates_at(

@@ -1,12 +1,19 @@
 """Imports into a shop that has products: what identifies a variant, what is refused, and what is reported."""
 
 import asyncio
+from pathlib import Path
 from typing import Any
+from unittest.mock import ANY
 
 import pytest
 
+from ropewalk.core import PartitionId, decode_value, encode_value
+from ropewalk.storage.local.memory import MemorySegmentStore
 from ropewalk.systems.commerce.catalogue.bulk_requests import BulkWriter
 from ropewalk.systems.commerce.catalogue.limits import BATCH_ROWS
+from ropewalk.systems.commerce.catalogue.messages import GetProduct, Product
+from ropewalk.systems.commerce.service import commerce_with
+from tests.stored import replay
 from tests.systems.commerce.catalogue.imports import Merchant, errors, run
 from tests.waiting import Wait
 
@@ -153,3 +160,37 @@ def test_a_product_is_never_on_sale_before_its_distant_bad_row(bad: str, monkeyp
         assert (len(result["errors"]), len(seen) > 2, any(seen)) == (1, True, False)
 
     run(check)
+
+
+def test_variants_that_share_a_sku_are_found_by_handle_and_options() -> None:
+    async def check(shop: Merchant) -> None:
+        async def variants() -> dict[str, tuple[int, int]]:
+            listed = [
+                each for handle in ("tee", "cap") for each in (await shop.get(f"/products/{handle}"))["variants"]
+            ]
+            return {each["title"]: (each["price"], await shop.available(each["sku"])) for each in listed}
+
+        await shop.load("tee,Tee,Size,S,TEE,1.00,1")
+        result = await shop.load("tee,Tee,Size,L,TEE,2.00,2", "tee,,,S,TEE,1.00,9", "cap,Cap,,,TEE,3.00,3")
+        assert (errors(result), "share: 1 ('TEE')" in result["warnings"][0]) == ([], True)
+        assert await variants() == {"Tee - S": (100, 1), "Tee - L": (200, 2), "Cap": (300, 3)}
+        for row in ("cap,Cap,,,TEE,4.00,3", "tee,Tee,Size,L,TEE,5.00,2"):
+            assert await shop.load(row) == {"variants": 1, "errors": [], "changed": 1, "changes": [ANY]}
+        counts = await shop.upload("/stocktake", "Handle,Option1 Value,SKU,On hand", "tee,L,TEE,7", "cap,,TEE,8")
+        assert errors(counts) == []
+        assert await variants() == {"Tee - S": (100, 1), "Tee - L": (500, 7), "Cap": (400, 8)}
+        export = await shop.export()
+        assert (export.count(",TEE,"), "changes" in await shop.upload("/catalogue", export)) == (3, False)
+        await shop.load("tee,Tee,Size,S,TEE,1.00,1", "tee,,,L,TEE-L,5.00,7")
+        assert (await shop.skus("tee"), (await shop.export()).count(",TEE,")) == (["TEE", "TEE-L"], 2)
+        assert errors(await shop.load("mug,Mug,,,MUG,1.00,1", "mug,,,,MUG,1.00,1")) == [(3, "Variant SKU")]
+
+    run(check)
+
+
+def test_the_log_of_a_shared_sku_in_rules_4_replays() -> None:
+    [service] = [each for each in commerce_with().together() if each.name == "catalogue"]
+    machine = service.machine(MemorySegmentStore(), PartitionId("catalogue"))
+    replay(Path(__file__).parent / "stored" / "catalogue-4.txt", machine)
+    product = decode_value(machine.read(encode_value(GetProduct("cap"))), Product)
+    assert [each.price for each in product.variants] == [400]

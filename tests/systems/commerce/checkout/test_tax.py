@@ -108,6 +108,11 @@ def noted(id_, amount, **more):
         ("US,NY,501", "", "postal_code"),
         ("US,NY,6390-1234", "", "postal_code"),
         ("US,MA,2134", "", []),
+        ("US,OR,12207", "", "postal_code"),
+        ("US,OR,12207-1234", "", "postal_code"),
+        ("US,OR,97301", "", []),
+        ("US,TN,42223", "", []),
+        ("US,AE,09210", "", []),
         ("US,NY,NY 10001", "", "postal_code"),
         ("Canada,Québec,", "", ["9.975"]),
         ("DE,,", "unknown", ["19"]),
@@ -133,6 +138,12 @@ def test_the_most_specific_rate_of_each_title_applies_if_the_address_decides_it(
         assert local.field == expected
     else:
         assert [each.percent_text for each in rates_for(local.rates, code)] == expected
+
+
+def test_a_zip_code_of_a_distant_state_counts_only_if_a_rate_of_its_state_names_it():
+    index = index_of(settings(STATE, CITY | {"postcodes": ["90210"]}))
+    addresses = [Address(address_country="US", address_region="PA", postal_code=each) for each in ("90210", "90211")]
+    assert [isinstance(tax_at(index, each, included=False), UnclearAddress) for each in addresses] == [False, True]
 
 
 async def test_added_tax_follows_discounts_and_is_refunded_at_the_orders_own_rates(client, tmp_path, monkeypatch):
@@ -230,7 +241,7 @@ def test_a_tax_code_outranks_a_place_if_declared_and_is_otherwise_refused_as_hid
         (settings(STATE | {"regions": ["TN"], "postcodes": ["42223"]}), []),
         (settings(VAT | {"postcodes": ["010", "0106", "1067"]}), ["tax.rates[0].postcodes"]),
         (settings(VAT | {"country": "AT", "postcodes": ["1010"]}, STATE | {"postcodes": ["02134"]}), []),
-        (settings(STATE, shipping_follows_goods=True), ["tax.shipping_follows_goods"]),
+        (settings(STATE, shipping_follows_goods=True), []),
     ],
 )
 def test_ambiguous_settings_are_found_with_their_field(tax, paths):
