@@ -80,6 +80,9 @@ class FleetRounds:
             device = told.devices[index]
             if row not in suspect and VEHICLE + device in vehicles:
                 tracks[device].append((told.time_ms[row], cartesian(told.lat[row], told.lon[row])))
+        buffered_ms: dict[str, set[int]] = defaultdict(set)
+        for row in told.buffered:
+            buffered_ms[told.devices[told.device[row]]].add(told.time_ms[row])
         legs = self._legs()
         for device, fixes in tracks.items():
             vehicle = cast(Vehicle, vehicles[VEHICLE + device])
@@ -89,7 +92,7 @@ class FleetRounds:
                 legs,
                 self._with_range,
                 ignores_loops=ignores_loops,
-                is_lone_fix=checks_lone_fixes and len(fixes) == 1,
+                buffered_ms={fixes[0][0]} if checks_lone_fixes and len(fixes) == 1 else buffered_ms.get(device, ()),
             )
             if are_late:
                 tracker.look_back(fixes, received_ns)

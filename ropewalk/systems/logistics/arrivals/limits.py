@@ -5,6 +5,8 @@ Checked by: tests/systems/logistics/arrivals/test_estimates.py
 
 from typing import Final
 
+from ropewalk.systems.logistics.tracks.limits import BUFFERED_MS_MIN
+
 AHEAD_S: Final = (900, 1_800, 3_600, 7_200, 14_400, 28_800, 86_400)
 """The horizon classes in which estimates are compared: up to a quarter of an hour ahead, half an hour, and so on.
 Everything beyond a day is one class.
@@ -37,8 +39,8 @@ SILENT_MS: Final = 900_000
 CLOCK_ERROR_MS: Final = 60_000
 """How long before a shipment was planned a fix may seem to be, because of its device's clock."""
 
-BUFFERED_AGES_MS: Final = range(900_000, 7 * 86_400_000)
-"""The ages, when a shipment is planned, at which a fix that was uploaded alone comes from a tracker's buffer.
+BUFFERED_AGES_MS: Final = range(BUFFERED_MS_MIN, 7 * 86_400_000)
+"""The ages, when a shipment is planned, at which a device's own fix, or a lone one, comes from a tracker's buffer.
 
 A newer one may be from a slow clock, or from a trip that has just ended. An older one is from a recorded trip.
 """

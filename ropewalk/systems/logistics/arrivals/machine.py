@@ -11,7 +11,6 @@ A shipment with a `stop` is part of its device's delivery round instead: see `ro
 
 Pure:       no I/O, clock or randomness.
 Promise:    a shipment arrives once, with the first fix that is near enough, unless that arrival is withdrawn.
-Not given:  without `departs`, telling a recorded trip from a buffer that is uploaded in batches.
 Checked by: tests/systems/logistics/arrivals/test_service.py
 """
 
@@ -77,13 +76,13 @@ from ropewalk.systems.logistics.shipments.limits import FOLLOWED_MAX
 from ropewalk.systems.logistics.shipments.messages import DELETED, PLANNED, UNLOADED, IsFull, Place, Shipment
 from ropewalk.systems.logistics.tracks.messages import DEVICE_DELETED, FIXES, LATE_FIXES, Told
 
-VERSION: Final = 7
+VERSION: Final = 8
 """The version of the rules.
 
 In version 1, suspect fixes and standing time counted, and late fixes did not. Up to version 2, buffered fixes from
 before a shipment's departure counted. Up to version 3, stops were ignored. In version 4, loops counted for the pace.
 Up to version 5, a shipment beyond `FOLLOWED_MAX` evicted its device's oldest. Up to version 6, a buffered fix that
-was uploaded alone could be an arrival.
+was uploaded alone could be an arrival, and up to version 7 one in a device's batch.
 """
 
 _SCREENS: Final = 2
@@ -92,6 +91,7 @@ _HAS_ROUNDS: Final = 4
 _IGNORES_LOOPS: Final = 5
 _FOLLOWS_ALL: Final = 6
 _CHECKS_LONE_FIXES: Final = 7
+_CHECKS_BUFFERS: Final = 8
 
 
 class _Named(msgspec.Struct, frozen=True):
@@ -136,6 +136,8 @@ def _apply_fixes(state: State, event: ReceivedEvent, version: int) -> Applied[Va
     if not has_trips and not has_rounds:
         return Applied(None)
     told = msgspec.convert(event.data, Told)
+    if version < _CHECKS_BUFFERS:
+        told = msgspec.structs.replace(told, buffered=())
     if version < _SCREENS:
         return _follow(state, msgspec.structs.replace(told, suspect=()), event.time_ns, _forward)
     advance: Advance = _drive if event.kind == FIXES else _look_back
@@ -329,14 +331,32 @@ def _follow(state: State, told: Told, received_ns: int, advance: Advance) -> App
     writes: Writes = {}
     events = []
     past = cast(Past, state.get(PAST, Past()))
-    for (id_, before, _), count in zip(legs, counts, strict=True):
-        trip = advance(before, past, list(islice(fixes, count)))
+    buffered = set(told.buffered)
+    for id_, before, rows in legs:
+        own = list(islice(fixes, len(rows)))
+        if buffered:
+            own = _after_buffered_visits(before, own, [row in buffered for row in rows.tolist()])
+        trip = advance(before, past, own)
         writes[TRIP + id_] = trip
         if trip.arrived_ms is not None:
             past = writes[PAST] = learnt(past, trip.made, trip.arrived_ms)
             writes[FOLLOWED + trip.device] = _without(ChainMap(writes, state), trip.device, id_)  # type: ignore[arg-type]
             events.append(Publish(ARRIVAL, id_, arrival_data(id_, trip.device, trip.arrived_ms)))
     return Applied(None, writes, events)
+
+
+def _after_buffered_visits(
+    trip: Trip, fixes: list[tuple[int, float]], are_buffered: Sequence[bool]
+) -> list[tuple[int, float]]:
+    """Return the fixes that follow the last visit which a device had buffered before a trip was planned."""
+    if trip.departs_ms is not msgspec.UNSET:
+        return fixes
+    visits = [
+        place
+        for place, (time_ms, distance) in enumerate(fixes)
+        if are_buffered[place] and distance <= trip.to.metres and has_buffered_age(time_ms, trip.planned_ns)
+    ]
+    return fixes[max(visits, default=-1) + 1 :]
 
 
 def _after_departure(

@@ -10,7 +10,7 @@ Promise:    the arrivals are the same as if each fix were compared with each sto
 Checked by: tests/systems/logistics/arrivals/test_rounds.py
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 from functools import cached_property
 from itertools import islice
 from typing import Final
@@ -75,8 +75,8 @@ class Vehicle(msgspec.Struct, frozen=True, tag="v", omit_defaults=True, gc=False
 class RoundTracker:
     """The changes that one event's fixes make to a vehicle, its round, and the `fleet`'s totals.
 
-    `with_range(now_ms, due_ms)` adds the likely range to an estimate. `is_lone_fix` says that the event has only one
-    fix of the vehicle.
+    `with_range(now_ms, due_ms)` adds the likely range to an estimate. `buffered_ms` are the times of the fixes that
+    may come from the vehicle's buffer.
     """
 
     def __init__(
@@ -87,7 +87,7 @@ class RoundTracker:
         with_range: Callable[[int, int], Estimate],
         *,
         ignores_loops: bool,
-        is_lone_fix: bool,
+        buffered_ms: Container[int],
     ) -> None:
         self.vehicle = vehicle
         self.fleet = fleet
@@ -97,7 +97,7 @@ class RoundTracker:
         self._read_round = read_round
         self._with_range = with_range
         self._ignores_loops = ignores_loops
-        self._is_lone_fix = is_lone_fix
+        self._buffered_ms = buffered_ms
         self._has_new_drops = False
 
     @cached_property
@@ -188,9 +188,9 @@ class RoundTracker:
         return motion
 
     def _near(self, motion: Motion, drops: Sequence[Drop]) -> list[Drop]:
-        """Return the drops around a fix, except those whose plan it predates as a lone, buffered fix."""
+        """Return the drops around a fix, except those whose plan it predates as a buffered fix."""
         near = _around(motion, drops)
-        if not self._is_lone_fix:
+        if motion.time_ms not in self._buffered_ms:
             return near
         return [
             each
@@ -312,7 +312,7 @@ def _around(motion: Motion, drops: Sequence[Drop]) -> list[Drop]:
 
 
 def has_buffered_age(time_ms: int, planned_ns: int) -> bool:
-    """Return whether a fix that was uploaded alone comes from a tracker's buffer, and predates a shipment."""
+    """Return whether a device's own fix, or a lone one, comes from a tracker's buffer, and predates a shipment."""
     return planned_ns // 1_000_000 - time_ms in BUFFERED_AGES_MS
 
 

@@ -98,6 +98,6 @@ def keep_in(tracks: ServiceHandle) -> MqttHandler:
             await discard_fixes(tracks, unreadable)
         await raise_alarms(tracks, alarms)
         if fixes:
-            await add_fixes(tracks, fixes)
+            await add_fixes(tracks, fixes, is_from_device=True)
 
     return keep

@@ -267,7 +267,9 @@ async def _add(tracks: ServiceHandle, http: Request, fixes: Sequence[Fix]) -> Ad
     if (caller := verified_caller(http)) is not None:
         _check_devices(caller, (each.device for each in fixes))
         count_batch(http, len(fixes))
-    return await add_fixes(tracks, fixes, deadline_s=deadline_s_of(http), priority=priority_of(http))
+    return await add_fixes(
+        tracks, fixes, deadline_s=deadline_s_of(http), priority=priority_of(http), is_from_device=True
+    )
 
 
 async def _raise(tracks: ServiceHandle, http: Request, alarms: Sequence[RaiseAlarm]) -> None:

@@ -1,7 +1,7 @@
 """The elements of an EPCIS document that are not stored, or that an item's status doesn't reflect.
 
-Events are stored whole, and queries return them with a new `recordTime`. The end of an item is the step
-`decommissioning`, `DELETE` in an `ObjectEvent`, or a transformation's `inputEPCList`.
+Events are stored whole, and queries return them with a new `recordTime`. A transformation may consume only a part
+of its inputs, so it doesn't end them.
 
 Owners, business transactions, sensor data, `ilmd` and extensions are stored, and change no status. An error
 declaration's `correctiveEventIDs` are not followed: capture those events too. The rest of a document's header is
@@ -17,7 +17,7 @@ from typing import Final
 from ropewalk.http import IgnoredElement
 from ropewalk.systems.logistics.shipments.epcis.documents import EVENTS, Json
 from ropewalk.systems.logistics.shipments.epcis.vocabulary import STEPS
-from ropewalk.systems.logistics.shipments.machine import GIVEN_BY
+from ropewalk.systems.logistics.shipments.exceptions import GIVEN_BY
 
 _epcis: Final = partial(IgnoredElement, "EPCIS")
 
@@ -25,7 +25,7 @@ _MASTER_DATA: Final = _epcis("vocabularyList", "Master data is not stored.")
 _PARTIES: Final = _epcis("sender or receiver", "They are not stored, and every reader sees the events.")
 _CUSTOM_TYPE: Final = _epcis("A custom event type", "The event is stored, but changes no status.")
 _QUANTITIES: Final = _epcis("quantityList", "It is stored, but only items with an EPC have a status.")
-_END_OF_LIFE: Final = _epcis("The end of an item", "The event is stored, but the item keeps a status.")
+_INPUTS: Final = _epcis("inputEPCList", "It is stored, but the inputs keep their status.")
 _TRANSACTION_END: Final = _epcis("DELETE of a transaction", "The event's bizStep still sets the items' status.")
 _ASSOCIATION: Final = _epcis("AssociationEvent", "It is stored, but its children don't follow their parent.")
 
@@ -57,8 +57,8 @@ def _in_event(event: Json) -> Iterator[IgnoredElement]:
     deletes = event["type"] if event.get("action") == "DELETE" else None
     if status and any(event.get(name) for name in _QUANTITY_LISTS):
         yield _QUANTITIES
-    if step != "destroying" and (step == "decommissioning" or deletes == "ObjectEvent" or event.get("inputEPCList")):
-        yield _END_OF_LIFE
+    if event.get("inputEPCList"):
+        yield _INPUTS
     if status and deletes == "TransactionEvent":
         yield _TRANSACTION_END
     if event["type"] == "AssociationEvent":

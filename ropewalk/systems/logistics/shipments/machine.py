@@ -8,6 +8,7 @@ depend on the order in which events arrive, or on duplicates.
 
 Version 2 follows aggregations and `void_shipping`. Version 3 merges an item's `notations`, and knows returns.
 Version 4 stores a shipment's stop, and publishes when it leaves a device. Version 5 knows `exceptions`.
+Version 6 ends exceptions, and has the status `ended`.
 
 Pure:       no I/O, clock or randomness.
 Promise:    the events of a document are captured together or not at all; a withdrawn event stays withdrawn.
@@ -16,7 +17,7 @@ Checked by: tests/systems/logistics/shipments/test_machine.py
 
 from bisect import insort
 from collections import deque
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from collections.abc import Set as AbstractSet
 from functools import cache
 from itertools import islice
@@ -30,7 +31,12 @@ from ropewalk.systems.logistics.shipments import messages
 from ropewalk.systems.logistics.shipments.epcis.documents import EVENTS
 from ropewalk.systems.logistics.shipments.epcis.timestamps import text_of, time_us
 from ropewalk.systems.logistics.shipments.epcis.vocabulary import DISPOSITIONS, STEPS
-from ropewalk.systems.logistics.shipments.exceptions import RECEIVED_ELSEWHERE, circumstances_of
+from ropewalk.systems.logistics.shipments.exceptions import (
+    GIVEN_BY,
+    RECEIVED_ELSEWHERE,
+    circumstances_of,
+    stored_circumstances,
+)
 from ropewalk.systems.logistics.shipments.limits import (
     CONTENTS_MAX,
     EPC_EVENTS_MAX,
@@ -70,27 +76,18 @@ from ropewalk.systems.logistics.shipments.state import (
 )
 from ropewalk.systems.logistics.shipments.timelines import Timelines
 
-VERSION: Final = 5
+VERSION: Final = 6
 
 _MERGES_NOTATIONS: Final = 3
 _HAS_ROUNDS: Final = 4
 _HAS_EXCEPTIONS: Final = 5
+_ENDS_EXCEPTIONS: Final = 6
 _S: Final = 10**9
 _DAY_NS: Final = 86_400 * _S
 
 _DELIVERED: Final = RANKS.index(messages.Status.DELIVERED)
 
 _T = TypeVar("_T", Step, Link)
-
-GIVEN_BY: Final[Mapping[str, messages.Status]] = {
-    "commissioning": messages.Status.CREATED,
-    **dict.fromkeys(("packing", "picking", "staging_outbound"), messages.Status.PACKED),
-    **dict.fromkeys(
-        ("shipping", "loading", "departing", "transporting", "arriving", "unloading"), messages.Status.IN_TRANSIT
-    ),
-    **dict.fromkeys(("receiving", "accepting"), messages.Status.DELIVERED),
-}
-"""The status that each business step gives. Other steps leave the status unchanged."""
 
 
 def apply(state: Values, entry: Entry[messages.Command | messages.Message]) -> Applied[Value]:
@@ -162,8 +159,7 @@ def standing_of(epc: str, item: Item, get: Get) -> messages.Standing:
 def _disposition(step: Step, get: Get) -> str | msgspec.UnsetType:
     if step.rank != EXCEPTION:
         return RECEIVED_ELSEWHERE if step.rank == ELSEWHERE else msgspec.UNSET
-    event = cast(Event, get(key_of_event(cast(Known, get(key_of_id(step.event))).event)))
-    return circumstances_of(event.json).condition
+    return stored_circumstances(get, step.event).condition
 
 
 class Said(msgspec.Struct, frozen=True, rename="camel"):
@@ -357,6 +353,8 @@ class _Capturing:
         if self._version < _HAS_EXCEPTIONS or said.type not in EVENTS or rank == VOID:
             return rank
         circumstances = circumstances_of(event)
+        if self._version >= _ENDS_EXCEPTIONS:
+            return circumstances.rank
         if circumstances.condition:
             return EXCEPTION
         return ELSEWHERE if rank == _DELIVERED and circumstances.is_elsewhere else rank

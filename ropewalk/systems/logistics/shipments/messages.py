@@ -28,13 +28,14 @@ It reaches the partition of `arrivals` that has followed the shipment so far.
 
 
 class Status(StrEnum):
-    """An item's delivery status. An `exception` needs attention. The others are in order of progress."""
+    """An item's delivery status. An `exception` needs attention, and an `ended` item was never delivered."""
 
     CREATED = "created"
     PACKED = "packed"
     IN_TRANSIT = "in_transit"
     DELIVERED = "delivered"
     RETURNED = "returned"
+    ENDED = "ended"
     EXCEPTION = "exception"
 
 

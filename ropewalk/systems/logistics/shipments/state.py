@@ -54,7 +54,7 @@ class Known(msgspec.Struct, frozen=True, tag=True):
 class Step(msgspec.Struct, frozen=True, array_like=True, order=True):
     """An event that gives an item a status. The greatest step wins: the newest, or in a tie the most advanced.
 
-    `rank` is an index into `RANKS`, or `VOID`, `RETURNED`, `ELSEWHERE` or `EXCEPTION`.
+    `rank` is an index into `RANKS`, or one of the ranks from `VOID` on.
     """
 
     time_us: int
@@ -66,6 +66,8 @@ class Step(msgspec.Struct, frozen=True, array_like=True, order=True):
         """Return the status that the event gives."""
         if self.rank in (ELSEWHERE, EXCEPTION):
             return Status.EXCEPTION
+        if self.rank == ENDED:
+            return Status.ENDED
         return Status.RETURNED if self.rank == RETURNED else RANKS[self.rank]
 
 
@@ -140,6 +142,12 @@ ELSEWHERE: Final = RETURNED + 1
 
 EXCEPTION: Final = ELSEWHERE + 1
 """The rank of an event which says that something is wrong with the goods."""
+
+CLEARING: Final = EXCEPTION + 1
+"""The rank of an event that gives no status, but may end an exception."""
+
+ENDED: Final = CLEARING + 1
+"""The rank of an event after which an item's identifier is no longer in use."""
 
 
 def last_of(state: Values) -> Last:

@@ -6,7 +6,8 @@
 A `void_shipping` cancels the `in_transit` steps directly before it. If it names an item whose container did leave,
 the item stayed behind: it loses the delivery that it inherited, and no longer follows that container.
 
-An item's own exception, such as a theft, lasts until its own next step, whatever happens to its container.
+An item's own exception, such as a theft, lasts until its own next step, whatever happens to its container. So does
+its end, which counts only if it is not delivered or returned. A container's end is none of its contents.
 
 Timelines are computed from the stored steps and links, so they don't depend on the order in which events arrive.
 
@@ -19,11 +20,14 @@ from collections.abc import Iterator, Sequence
 from collections.abc import Set as AbstractSet
 from typing import Final
 
+from ropewalk.systems.logistics.shipments.exceptions import without_cleared
 from ropewalk.systems.logistics.shipments.limits import NESTING_MAX
 from ropewalk.systems.logistics.shipments.messages import Status
 from ropewalk.systems.logistics.shipments.notations import Get, merged_item, merged_nesting, notations_of
 from ropewalk.systems.logistics.shipments.state import (
+    CLEARING,
     ELSEWHERE,
+    ENDED,
     EXCEPTION,
     RANKS,
     RETURNED,
@@ -40,6 +44,8 @@ Timeline = Sequence[tuple[Step, bool]]
 _CREATED: Final = RANKS.index(Status.CREATED)
 _IN_TRANSIT: Final = RANKS.index(Status.IN_TRANSIT)
 _RECEIVED: Final = (RANKS.index(Status.DELIVERED), RETURNED, ELSEWHERE)
+
+_FINAL: Final = (RANKS.index(Status.DELIVERED), RETURNED)
 
 _FOREVER_US: Final = 2**63
 
@@ -66,12 +72,19 @@ class Timelines:
         item = self._item(epc)
         if item.steps and item.steps[-1].rank == EXCEPTION:
             return Item(item.events, item.steps[-1:])
-        if not self.nesting(epc).parents and (not item.steps or item.steps[-1].rank != VOID):
+        if not self.nesting(epc).parents and (not item.steps or item.steps[-1].rank not in (VOID, CLEARING, ENDED)):
             return Item(item.events, item.steps[-1:])
-        for step, is_cancelled in reversed(self.timeline(epc)):
-            if step.rank != VOID and not is_cancelled:
-                return Item(item.events, (step,))
-        return Item(item.events)
+        own = without_cleared(item.steps, self._get)[-1:]
+        if own and own[0].rank == EXCEPTION:
+            return Item(item.events, tuple(own))
+        timeline = [step for step, is_cancelled in self.timeline(epc) if step.rank != VOID and not is_cancelled]
+        steps = without_cleared(timeline, self._get)
+        if own and own[0].rank == ENDED:
+            steps = [each for each in steps if each <= own[0]]
+        before_end = next((each for each in reversed(steps) if each.rank != ENDED), None)
+        if before_end is not None and before_end.rank in _FINAL:
+            return Item(item.events, (before_end,))
+        return Item(item.events, tuple(steps[-1:]))
 
     def nesting(self, epc: str) -> Nesting:
         """Return the EPCIS aggregation events in which an item is packed, or is the container."""
@@ -90,7 +103,7 @@ class Timelines:
                 first, end = bisect_left(outer, first_us, key=_time_us), bisect_right(outer, last_us, key=_time_us)
                 for step, is_cancelled in _until_left_behind(outer[first:end], voids, last_us):
                     # A container is often commissioned after it is filled, which does not create its contents.
-                    if step.rank != _CREATED:
+                    if step.rank not in (_CREATED, ENDED):
                         steps[step] = is_cancelled or steps.get(step, False)
             self._timelines[epc, levels] = _with_voids_applied(steps, frozenset(own))
         return self._timelines[epc, levels]
@@ -130,6 +143,8 @@ def _until_left_behind(outer: Timeline, voids: Sequence[Step], last_us: int) -> 
     """Cut a container's timeline where a `void_shipping` shows that an item stayed behind when it left."""
     for void in voids:
         count = bisect_right(outer, (void, True))
+        while count and outer[count - 1][0].rank == CLEARING:
+            count -= 1
         if count and void.time_us <= last_us:
             step, is_cancelled = outer[count - 1]
             if step.rank in (_IN_TRANSIT, *_RECEIVED) and not is_cancelled:
@@ -138,7 +153,7 @@ def _until_left_behind(outer: Timeline, voids: Sequence[Step], last_us: int) -> 
 
 
 def _with_voids_applied(cancelled: dict[Step, bool], own: AbstractSet[Step]) -> Timeline:
-    steps = sorted(cancelled)
+    steps = sorted(each for each in cancelled if each.rank != CLEARING)
     for index, void in enumerate(steps):
         if void.rank != VOID:
             continue
@@ -149,4 +164,4 @@ def _with_voids_applied(cancelled: dict[Step, bool], own: AbstractSet[Step]) -> 
         while before >= 0 and steps[before].rank == _IN_TRANSIT:
             cancelled[steps[before]] = True
             before -= 1
-    return [(step, cancelled[step]) for step in steps]
+    return [(step, cancelled[step]) for step in sorted(cancelled)]

@@ -7,6 +7,7 @@ Checked by: tests/systems/logistics/tracks/test_routes.py
 
 import struct
 from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
 from typing import Final
 from weakref import WeakKeyDictionary
 
@@ -51,6 +52,7 @@ async def add_fixes(
     *,
     deadline_s: float = DEADLINE_DEFAULT_S,
     priority: Priority = DEFAULT_PRIORITY,
+    is_from_device: bool = False,
 ) -> Added:
     """Add the GPS fixes of one upload. Raises as `ServiceHandle.call` does."""
 
@@ -66,7 +68,10 @@ async def add_fixes(
     doubt = ""
     if not isinstance(fixes, Table):
         if len(fixes) == 1:
-            partition, [command] = tracks.partition_of(fixes[0].device), commands_of(fixes)
+            partition, [command] = (
+                tracks.partition_of(fixes[0].device),
+                commands_of(fixes, is_from_device=is_from_device),
+            )
             is_traced = get_current_span() is not INVALID_SPAN
             if is_traced or (deadline_s, priority) != (DEADLINE_DEFAULT_S, DEFAULT_PRIORITY):
                 # A record knows the trace, the deadline and the priority of each call, not of each command.
@@ -77,16 +82,16 @@ async def add_fixes(
         doubts = list(dict.fromkeys(map(_doubt_of, fixes)))
         if len(doubts) > 1:
             groups = [[fix for fix in fixes if _doubt_of(fix) == each] for each in sorted(doubts)]
-            return _sum([await add_fixes(tracks, each, deadline_s=deadline_s, priority=priority) for each in groups])
+            add_group = partial(add_fixes, deadline_s=deadline_s, priority=priority, is_from_device=is_from_device)
+            return _sum([await add_group(tracks, each) for each in groups])
         doubt, fixes = "".join(doubts), _table_of(fixes)
     devices, rows = fixes
     order = np.argsort(rows["time_ms"], kind="stable")
+    commands = partial(_commands_of, devices, rows, doubt=doubt, is_from_device=is_from_device)
     if len(tracks.partitions) == 1:
-        return _sum(await add(0, _commands_of(devices, rows, order, doubt)))
+        return _sum(await add(0, commands(order)))
     homes = np.array([tracks.partition_of(each) for each in devices], int)[order]
-    done = await ask_each(
-        tracks.partitions, lambda number: add(number, _commands_of(devices, rows, order[homes == number], doubt))
-    )
+    done = await ask_each(tracks.partitions, lambda number: add(number, commands(order[homes == number])))
     return _sum([each for some in done for each in some])
 
 
@@ -127,15 +132,15 @@ async def _submit(
             await tracks.submit(some, partition=partition, deadline_s=deadline_s, priority=priority)
 
 
-def commands_of(fixes: Sequence[Fix]) -> Iterator[bytes]:
+def commands_of(fixes: Sequence[Fix], *, is_from_device: bool = False) -> Iterator[bytes]:
     """Yield the commands that add one GPS fix, or several without a doubt."""
     if len(fixes) == 1:
         device, *numbers = msgspec.structs.astuple(fixes[0])
         doubt = numbers.pop() if isinstance(fixes[0], DoubtedFix) else ""
         row = _ONE.pack(0, *[_UNKNOWN if each is None else each for each in numbers])
-        yield encode_message(AddFixes((device,), row, doubt))
+        yield encode_message(AddFixes((device,), row, doubt, is_from_device))
     else:
-        yield from _commands_of(*_table_of(fixes), np.arange(len(fixes)))
+        yield from _commands_of(*_table_of(fixes), np.arange(len(fixes)), is_from_device=is_from_device)
 
 
 def _doubt_of(fix: Fix) -> str:
@@ -151,7 +156,7 @@ def _table_of(fixes: Sequence[Fix]) -> Table:
 
 
 def _commands_of(
-    devices: Sequence[str], rows: NDArray[np.void], order: NDArray[np.intp], doubt: str = ""
+    devices: Sequence[str], rows: NDArray[np.void], order: NDArray[np.intp], *, doubt: str = "", is_from_device: bool
 ) -> Iterator[bytes]:
     """Yield the commands that add the table rows at the indexes in `order`."""
     start = 0
@@ -163,7 +168,7 @@ def _commands_of(
         places = {name: place for place, name in enumerate(dict.fromkeys(named))}
         chosen = rows[some[: len(named)]]
         chosen["device"] = [places[name] for name in named]
-        yield encode_message(AddFixes(tuple(places), chosen.tobytes(), doubt))
+        yield encode_message(AddFixes(tuple(places), chosen.tobytes(), doubt, is_from_device))
         start += len(named)
 
 

@@ -69,3 +69,6 @@ invariant(FIXES_MAX * FIX_BYTES + 65_536 <= COMMAND_BYTES_MAX, "a command holds 
 
 MESSAGE_BYTES_KEPT: Final = 2_048
 """How much of an unreadable MQTT message is set aside. An encrypted location has under a thousand bytes."""
+
+BUFFERED_MS_MIN: Final = 900_000
+"""The age from which a fix that a device sends comes from its buffer. A newer one may be from a slow clock."""

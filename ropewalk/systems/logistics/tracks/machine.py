@@ -40,6 +40,7 @@ from ropewalk.systems.logistics.tracks import messages
 from ropewalk.systems.logistics.tracks.device_table import Roster
 from ropewalk.systems.logistics.tracks.limits import (
     AHEAD_MS_MAX,
+    BUFFERED_MS_MIN,
     DEVICE_CHARACTERS_MAX,
     FIX_BYTES,
     FIXES_IN_MEMORY,
@@ -67,6 +68,9 @@ _SWEPT: Final = 3
 _HEEDS_DEVICES: Final = 5
 """The first version that heeds a device's own doubt about a fix, and publishes alarms."""
 
+_MARKS_BUFFERS: Final = 6
+"""The first version whose events say which fixes come from a device's buffer."""
+
 _PLACED: Final = struct.Struct("<Qqdd")
 """The beginning of a row of REPORTED: device, time, latitude and longitude."""
 
@@ -82,7 +86,7 @@ class TracksMachine(ReportingMachine):
     """The state machine of one partition of tracks."""
 
     name = "tracks"
-    version = 5
+    version = 6
 
     def __init__(
         self,
@@ -274,15 +278,19 @@ class TracksMachine(ReportingMachine):
         self._store.add(fixes if owners.size == device.size else fixes[:, is_new])
         self._roster.move(owners, newest)
 
+        is_buffered = np.zeros(device.size, bool)
+        if batch.version >= _MARKS_BUFFERS and any(are_from_devices := [each.is_from_device for each in added]):
+            is_buffered = np.array(are_from_devices)[asked] & (times_in(fixes[0]) <= now_ms - BUFFERED_MS_MIN)
         if is_suspect is None:
             suspects = [0] * len(added)
-            events += self._events(messages.FIXES, newest, owners)
+            events += self._events(messages.FIXES, newest, owners, is_buffered[is_next])
         else:
             suspects = np.bincount(asked[is_suspect], minlength=len(added)).tolist()
-            events += self._events(messages.FIXES, newest, owners, np.flatnonzero(is_suspect[is_next]).tolist())
+            suspect = np.flatnonzero(is_suspect[is_next]).tolist()
+            events += self._events(messages.FIXES, newest, owners, is_buffered[is_next], suspect)
             late = np.flatnonzero(is_new & ~is_next & ~is_suspect)
             late = late[np.argsort(fixes[0, late])]
-            events += self._events(messages.LATE_FIXES, fixes[:, late], device[late])
+            events += self._events(messages.LATE_FIXES, fixes[:, late], device[late], is_buffered[late])
         counts = np.bincount(asked, minlength=len(added)), np.bincount(asked[is_new], minlength=len(added))
         return [
             _reply(new, good - new, size - good, suspect)
@@ -382,14 +390,14 @@ class TracksMachine(ReportingMachine):
         _trim(self._aside)
 
     def _events(
-        self, kind: str, fixes: Entries, device: NDArray[np.int64], suspect: Sequence[int] = ()
+        self, kind: str, fixes: Entries, device: NDArray[np.int64], is_buffered: Mask, suspect: Sequence[int] = ()
     ) -> Sequence[Event]:
         if not device.size:
             return ()
         numbers, places = np.unique(device, return_inverse=True)
         names = [self._roster.names[number] for number in numbers.tolist()]
         columns = [places.tolist(), times_in(fixes[0]).tolist(), *fixes[1:].view("f8").tolist(), suspect or ()]
-        told = messages.Told(names, *columns)
+        told = messages.Told(names, *columns, buffered=np.flatnonzero(is_buffered).tolist() or ())
         return [Event(kind, names[0], encode_value(told))]
 
     def _answer(self, asked: messages.Query) -> object:

@@ -99,7 +99,8 @@ class Table(NamedTuple):
 class Told(msgspec.Struct, frozen=True, omit_defaults=True):
     """The data of a fixes event, by column. `device` has indexes into `devices`, and unknown values are NaN.
 
-    `suspect` has the indexes of the fixes that must cause no event: see `tracks.plausibility`.
+    `suspect` has the indexes of the fixes that must cause no event: see `tracks.plausibility`. `buffered` has those
+    of the old fixes that a device has sent itself, and so are no part of a recorded trip.
     """
 
     devices: Sequence[str]
@@ -112,6 +113,7 @@ class Told(msgspec.Struct, frozen=True, omit_defaults=True):
     altitude: Sequence[float | None]
     accuracy: Sequence[float | None]
     suspect: Sequence[int] = ()
+    buffered: Sequence[int] = ()
 
 
 def fixes_in(data: object, device: str | None = None) -> list[Fix]:
@@ -131,11 +133,15 @@ def fixes_in(data: object, device: str | None = None) -> list[Fix]:
 
 
 class AddFixes(msgspec.Struct, frozen=True, array_like=True, tag=True):
-    """Add GPS fixes, encoded as `REPORTED` rows that refer to `devices` by index. With a `doubt`, all are suspect."""
+    """Add GPS fixes, encoded as `REPORTED` rows that refer to `devices` by index. With a `doubt`, all are suspect.
+
+    `is_from_device` means that they came by a device's protocol, and not from a file or a program.
+    """
 
     devices: tuple[str, ...]
     rows: bytes
     doubt: str = ""
+    is_from_device: bool = False
 
 
 class RaiseAlarm(msgspec.Struct, frozen=True, array_like=True, tag=True):

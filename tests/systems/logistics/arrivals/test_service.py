@@ -283,3 +283,31 @@ def test_buffered_fixes_from_before_a_shipment_are_no_arrival() -> None:
         assert [(await depot.arrival(each))["is_stale"] for each in ("timed", "order-7")] == [False, False]
 
     with_depot(check)
+
+
+@pytest.mark.parametrize("stop", [{}, {"stop": 1}])
+@pytest.mark.parametrize(("path", "status"), [("/", "under_way"), ("/fixes", "arrived")])
+def test_an_earlier_visit_counts_in_a_recorded_trip_but_not_in_a_device_s_buffer(path, status, stop) -> None:
+    async def check(depot: Depot) -> None:
+        async def send(*places: tuple[int, float]) -> None:
+            fixes = [
+                fix(0, north) | {"time": (datetime.now(UTC) - timedelta(minutes=ago)).isoformat()}
+                for ago, north in places
+            ]
+            if path == "/fixes":
+                await depot.send(*fixes)
+                return
+            rows = [
+                {"coords": {"latitude": it["lat"], "longitude": it["lon"]}, "timestamp": it["time"]} for it in fixes
+            ]
+            assert (await depot.client.post(path, json={"device_id": "van", "location": rows})).is_success
+
+        await depot.client.put("/shipments/order-7", json={"device": "van", "to": GOAL, **stop})
+        await send((185, -0.02), (180, 0), (175, 0.02))
+        await send((60, 0.1), (30, 0.1))
+        await send((120, 0), (118, 0), (116, 0))
+        assert (await depot.arrival())["status"] == status
+        await send((1, 0.01), (0, 0))
+        assert (await depot.arrival())["status"] == "arrived"
+
+    with_depot(check)

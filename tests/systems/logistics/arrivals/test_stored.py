@@ -63,3 +63,12 @@ def test_the_logs_of_the_stages_after_a_simulated_fix_with_an_alarm_replay() -> 
 
 def test_the_log_of_a_buffered_visit_replays_without_an_arrival() -> None:
     assert decode_value(replayed("arrivals", "7-buffered").read(encode_value(GetArrival("a"))), Arrival).is_waiting
+
+
+def test_the_logs_of_a_buffer_in_a_batch_and_of_a_cleared_hold_replay() -> None:
+    replayed("tracks", "6-batch")
+    arrival = decode_value(replayed("arrivals", "8-batch").read(encode_value(GetArrival("a"))), Arrival)
+    assert (arrival.is_waiting, arrival.arrived_ms) == (False, None)
+    shipments = replayed("shipments", "6-cleared")
+    standings = [decode_value(shipments.read(encode_value(GetStatus(it))), Standing) for it in (PALLET, "urn:x:case")]
+    assert [each.status for each in standings] == ["in_transit", "ended"]

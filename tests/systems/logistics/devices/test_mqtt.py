@@ -43,7 +43,8 @@ def test_messages_are_fixes_and_what_cannot_be_read_holds_up_nothing(tmp_path: P
 def test_a_message_without_a_time_keeps_the_one_of_its_arrival(monkeypatch: pytest.MonkeyPatch) -> None:
     times: list[int] = []
 
-    async def add(_: object, fixes: list[Any]) -> None:
+    async def add(_: object, fixes: list[Any], *, is_from_device: bool) -> None:
+        assert is_from_device
         times.extend(each.time_ms for each in fixes)
 
     monkeypatch.setattr(mqtt, "add_fixes", add)

@@ -133,12 +133,17 @@ def test_what_is_dropped_or_missing_from_a_status_is_reported_and_the_document_c
     transaction = {"type": "TransactionEvent", "bizTransactionList": [{"bizTransaction": "urn:x:po"}]}
     association = event("installing", type="AssociationEvent", parentID=shop, childEPCs=[PALLET])
     del association["epcList"]
+    transformation = event(
+        "assembling", type="TransformationEvent", inputEPCList=[PALLET], outputEPCList=["urn:x:kit"]
+    )
+    del transformation["epcList"], transformation["action"]
     master_data = {"epcisMasterData": {"vocabularyList": [{"type": "urn:epcglobal:epcis:vtype:ReadPoint"}]}}
     documents = [
         (document(event("receiving", disposition="returned", bizLocation={"id": shop}, **bound)), []),
         (document(withdrawn(event("destroying"))), []),
         (document(event(quantityList=[{"epcClass": "urn:epc:class:lgtin:4012345.012345.9"}])), ["quantityList"]),
-        (document(event("other", action="DELETE")), ["The end of an item"]),
+        (document(event("other", action="DELETE")), []),
+        (document(transformation), ["inputEPCList"]),
         (document(event(action="DELETE", **transaction)), ["DELETE of a transaction"]),
         (document(association), ["AssociationEvent"]),
         (document(event(type="https://example.com/Weighing")), ["A custom event type"]),

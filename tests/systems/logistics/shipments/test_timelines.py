@@ -15,12 +15,20 @@ NAMES = ("case", "other", "pallet", "spare", "truck")
 
 
 def events_in(story: str) -> list[dict[str, Any]]:
-    """Parse events, a minute apart: `STEP ITEM…` or `ACTION PARENT CHILD…`. One that begins with ! is withdrawn."""
+    """Parse events, a minute apart: `STEP ITEM…` or `ACTION PARENT CHILD…`. One that begins with ! is withdrawn.
+
+    A step may have a disposition, as in `holding:damaged`. With + or -, it is a persistent one to set or unset.
+    """
     events = []
     for minute, line in enumerate(story.split(", ")):
         verb, *names = line.lstrip("!").split()
         epcs = [f"urn:x:{name}" for name in names]
+        verb, _, disposition = verb.partition(":")
         new = event(verb, minute=minute, epcList=epcs)
+        if disposition.startswith(("+", "-")):
+            new["persistentDisposition"] = {"set" if disposition[0] == "+" else "unset": [disposition[1:]]}
+        elif disposition:
+            new["disposition"] = disposition
         if verb.isupper():
             del new["epcList"], new["bizStep"]
             new |= {"type": "AggregationEvent", "action": verb, "parentID": epcs[0], "childEPCs": epcs[1:]}
@@ -66,6 +74,31 @@ def statuses_after(events: list[dict[str, Any]]) -> dict[str, str | None]:
         ("ADD pallet case, packing pallet, shipping pallet, receiving pallet, void_shipping case", "packed"),
         ("ADD pallet case, receiving pallet, shipping pallet, void_shipping pallet case", "delivered"),
         ("ADD pallet case, shipping pallet, void_shipping case, void_shipping pallet, shipping pallet", "in_transit"),
+        ("receiving case, holding:non_sellable_other case, storing case", "exception"),
+        ("receiving case, holding:non_sellable_other case, storing:non_sellable_other case", "exception"),
+        ("receiving case, holding:non_sellable_other case, inspecting:conformant case", "delivered"),
+        ("receiving case, holding:damaged case, !inspecting:conformant case", "exception"),
+        ("receiving case, inspecting:conformant case, holding:damaged case", "exception"),
+        ("shipping case, receiving:damaged case, repairing:active case", "delivered"),
+        ("receiving:non_sellable_other case", "delivered"),
+        ("holding:damaged case, storing:active case", None),
+        ("receiving case, inspecting:+damaged case, storing:active case", "exception"),
+        ("receiving case, inspecting:+damaged case, storing:-expired case", "exception"),
+        ("receiving case, inspecting:+damaged case, repairing:-damaged case", "delivered"),
+        ("ADD pallet case, shipping pallet, holding:damaged pallet, inspecting:conformant pallet", "in_transit"),
+        ("ADD pallet case, shipping pallet, holding:damaged case, storing:active pallet", "exception"),
+        ("ADD pallet case, shipping pallet, holding:damaged pallet, storing:active case", "in_transit"),
+        ("ADD pallet case, holding:damaged pallet, DELETE pallet case, storing:active pallet", "exception"),
+        ("packing case, shipping case, storing:active case, void_shipping case", "packed"),
+        ("ADD pallet case, shipping pallet, storing:active pallet, void_shipping case, receiving pallet", None),
+        ("shipping case, decommissioning case", "ended"),
+        ("shipping case, !decommissioning case", "in_transit"),
+        ("shipping case, receiving case, decommissioning case, decommissioning:inactive case", "delivered"),
+        ("receiving:returned case, decommissioning case", "returned"),
+        ("decommissioning case, commissioning case", "created"),
+        ("ADD pallet case, shipping pallet, decommissioning pallet", "in_transit"),
+        ("ADD pallet case, shipping pallet, decommissioning case, receiving pallet", "ended"),
+        ("ADD pallet case, receiving pallet, decommissioning case", "delivered"),
     ],
 )
 def test_the_status_of_a_case_follows_from_all_events_in_either_order(story: str, status: str | None) -> None:
