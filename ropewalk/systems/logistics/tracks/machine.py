@@ -397,7 +397,8 @@ class TracksMachine(ReportingMachine):
         numbers, places = np.unique(device, return_inverse=True)
         names = [self._roster.names[number] for number in numbers.tolist()]
         columns = [places.tolist(), times_in(fixes[0]).tolist(), *fixes[1:].view("f8").tolist(), suspect or ()]
-        told = messages.Told(names, *columns, buffered=np.flatnonzero(is_buffered).tolist() or ())
+        columns.append(np.flatnonzero(is_buffered).tolist() or ())
+        told = messages.Told(names, *columns)
         return [Event(kind, names[0], encode_value(told))]
 
     def _answer(self, asked: messages.Query) -> object:
