@@ -142,6 +142,8 @@ class JobKind(msgspec.Struct, frozen=True):
     """For an app's jobs: see `releases.Releases`."""
     meter: FunctionMeter | None = None
     """Counts the attempts of an app's job for the console."""
+    close: Callable[[ServiceClient], Awaitable[None]] | None = None
+    """Releases what the handler has kept for the worker with this client, once that has stopped."""
 
 
 def definition_of(
@@ -172,6 +174,8 @@ async def running_jobs(
     if concurrency < 1 or not kinds:
         raise Rejected(f"Can't run {concurrency} jobs of {len(kinds)} kinds. Use at least one job and one kind.")
     async with connect(at) as client, AsyncExitStack() as stack:
+        for close in {kind.close for kind in kinds if kind.close is not None}:
+            stack.push_async_callback(close, client)
         nodes = [client]
         if isinstance(at, Sequence) and not isinstance(at, str):
             nodes = [await stack.enter_async_context(connect(url)) for url in at]

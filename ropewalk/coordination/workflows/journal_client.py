@@ -52,6 +52,9 @@ _PAUSES_S: Final = (AGAIN_S[0], 0.1, AGAIN_S[1])
 
 _ARCHIVE_POLL_S: Final = 0.1
 
+_IDLE_S: Final = 0.1
+"""How long a client without activations stays. Connecting anew is a tenth of a short run."""
+
 _LONG_REPLAYS_MAX: Final = 2
 """Runs of one partition that may hold more than a page of their journals. One replays while the other reads."""
 
@@ -302,10 +305,11 @@ class _Connection(msgspec.Struct):
     journal: JournalClient
     serving: asyncio.Task[None]
     users: set[asyncio.Timeout]
+    idle_timer: asyncio.TimerHandle | None = None
 
 
 class JournalClients:
-    """The journal client of each worker that has activations in progress."""
+    """The journal client of each worker that has activations in progress, or has just had one."""
 
     def __init__(self) -> None:
         self._connections: dict[ServiceClient, _Connection] = {}
@@ -314,12 +318,14 @@ class JournalClients:
     async def shared(self, client: ServiceClient) -> AsyncIterator[JournalClient]:
         """Yield a worker's journal client. If that fails, the block is interrupted with NotAccepted."""
         connection = self._connections.get(client)
-        if connection is None or connection.serving.done():
+        if connection is None or connection.serving.done() or connection.serving.cancelling():
             journal = JournalClient(client)
             # In a context of its own, since it serves the traces of many runs.
             serving = asyncio.get_running_loop().create_task(journal.serve(), context=Context())
             connection = self._connections[client] = _Connection(journal, serving, set())
             serving.add_done_callback(partial(_interrupt, connection.users))
+        elif connection.idle_timer is not None:
+            connection.idle_timer.cancel()
         try:
             async with asyncio.timeout(None) as scope:
                 connection.users.add(scope)
@@ -333,12 +339,18 @@ class JournalClients:
         finally:
             connection.users.discard(scope)
             if not connection.users:
-                if self._connections.get(client) is connection:
-                    del self._connections[client]
-                connection.serving.cancel()
-                await asyncio.wait([connection.serving])
+                connection.idle_timer = asyncio.get_running_loop().call_later(_IDLE_S, connection.serving.cancel)
+
+    async def close(self, client: ServiceClient) -> None:
+        """End the journal client of a worker that has stopped."""
+        if (connection := self._connections.pop(client, None)) is not None:
+            connection.serving.cancel()
+            await asyncio.wait([connection.serving])
 
 
-def _interrupt(users: set[asyncio.Timeout], _: object) -> None:
+def _interrupt(users: set[asyncio.Timeout], serving: asyncio.Task[None]) -> None:
+    if not (users or serving.cancelled()):
+        # The next activation meets the same fault, and reports it.
+        serving.exception()
     for scope in users:
         scope.reschedule(0)

@@ -244,7 +244,10 @@ def workflow_kinds(
             parked = await activate(job, named, watcher, node=node)
             return SETTLED if watcher.has_ended else parked
 
-    return [JobKind(queue_settings(name), wrap(handle), has_grace=False, weight=_WEIGHT) for name in named]
+    return [
+        JobKind(queue_settings(name), wrap(handle), has_grace=False, weight=_WEIGHT, close=clients.close)
+        for name in named
+    ]
 
 
 async def run_workflows(
