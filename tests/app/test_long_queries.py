@@ -18,6 +18,8 @@ from ropewalk import App, Refuse
 from ropewalk.app import Migration
 from ropewalk.app.database.limits import LONG_QUERIES_MAX
 from ropewalk.app.database.store import read_snapshots
+from ropewalk.app.database.transactions.transaction import CURRENT
+from ropewalk.app.state_machine import query_pacing
 from ropewalk.errors import Failed, NotAccepted
 from ropewalk.host.tasks import background_tasks
 from ropewalk.storage.local.memory import MemoryEngine
@@ -320,3 +322,26 @@ def test_a_command_is_answered_during_a_query_in_real_time(tmp_path):
 
     b = bank()
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("partitions", [1, 4])
+def test_after_a_long_run_the_next_call_starts_on_a_snapshot(partitions, monkeypatch):
+    b, clock, on_snapshot = bank(), SimpleNamespace(now_s=0.0), []
+    monkeypatch.setattr(query_pacing, "thread_time", lambda: clock.now_s)
+
+    @b.app.query
+    def scan(is_long: bool) -> int:
+        pacer = CURRENT.get().pacer
+        on_snapshot.append(type(pacer) is query_pacing.Slicer)
+        if is_long:
+            clock.now_s += 1
+            pacer.ends_s = -1.0
+        return sum(1 for _ in b.accounts) if is_long else 0
+
+    async def main():
+        async with b.app.open("memory:", partitions=partitions):
+            await b.fill.call(0, 50)
+            return [await scan.call(is_long) for is_long in (True, True, False, False)]
+
+    assert asyncio.run(main()) == [50, 50, 0, 0]
+    assert on_snapshot == [False, True, True, True, False]

@@ -4,16 +4,20 @@
     Slicer    the second run, on snapshots and in time slices
     Sprint    the run after a lost snapshot, on the event loop and to its end
 
+After a long run, the next call of that query skips its probe, which would only be thrown away: see `LongRuns`.
+
 Checked by: tests/app/test_long_queries.py
 """
 
 from asyncio import CancelledError
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from time import thread_time
 from typing import NoReturn
 
 import msgspec
 
-from ropewalk.app.database.limits import SHORT_QUERY_S
+from ropewalk.app.database.limits import LONG_QUERIES_MAX, SHORT_QUERY_S
 from ropewalk.app.database.transactions.transaction import Deferred
 from ropewalk.errors import NotAccepted, RopewalkError
 from ropewalk.host.time_slices import TimeSlices
@@ -21,6 +25,36 @@ from ropewalk.host.time_slices import TimeSlices
 
 class LongQuery(NotAccepted):
     """A query's first run has taken too long. It must start again in time slices."""
+
+
+class LongRuns:
+    """The queries of one replica whose last run in time slices was long."""
+
+    def __init__(self) -> None:
+        self.names: set[str] = set()
+        self._running = 0
+
+    @contextmanager
+    def measuring(self, name: str, slices: TimeSlices) -> Iterator[None]:
+        """Note whether a run is long. It has a thread of its own, whose processor time leaves out its pauses."""
+        began_s = thread_time()
+        self._running += 1
+        try:
+            yield
+        finally:
+            self._running -= 1
+        # A simulation must not depend on the machine's speed.
+        if thread_time() - began_s > SHORT_QUERY_S and not slices.is_virtual:
+            self.names.add(name)
+
+    def skip_probe(self, name: str) -> None:
+        """Raise LongQuery for one call of a query in `names`, unless it would then wait for other long queries.
+
+        Its arguments may make this call short, so further ones have their probes until it has proved long again.
+        """
+        self.names.remove(name)
+        if self._running < LONG_QUERIES_MAX // 2:
+            raise LongQuery("This query was long, and so starts on a snapshot.")
 
 
 class Pacer(msgspec.Struct, kw_only=True):
