@@ -35,8 +35,8 @@ WORD_CHARS_MAX: Final = 64
 SEARCH_WORDS_MAX: Final = 256
 """Distinct words in one search. Each is a range of the index."""
 
-SEARCH_CHARS_MAX: Final = 16_384
-"""Length of a search's text: its most words at their greatest length. Nothing else runs while it is split."""
+SEARCH_CHARS_MAX: Final = 4_096
+"""Length of a search's text. Nothing else runs while it is split, and one character may fold into 18."""
 
 VECTOR_SIZE_MAX: Final = 4_096
 """Numbers in a vector of an index. Its entry has a byte for each, and a search reads all entries."""

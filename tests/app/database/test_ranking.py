@@ -459,7 +459,7 @@ def test_input_past_a_limit_is_refused_and_the_largest_row_can_be_edited():
             (lambda: code.nearest([1] * 4_096, limit=1_001), "from 1 to 1000", 422),
             (lambda: code.nearest(None), "flat list", 422),
             (lambda: code.ranked(" ".join(map(str, range(257)))), "at most 256 words", 413),
-            (lambda: code.ranked("x " * 9_000), "at most 16384 characters", 413),
+            (lambda: code.ranked("x " * 2_049), "at most 4096 characters", 413),
         ]:
             with pytest.raises(Refuse, match=reason) as refusal:
                 call()

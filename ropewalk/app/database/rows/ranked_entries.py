@@ -23,7 +23,7 @@ from numpy.typing import NDArray
 
 from ropewalk.app.database.limits import RANKED_ENTRIES_BYTES_MAX
 from ropewalk.app.database.rows.words import Words, check_size, text_in, word_list
-from ropewalk.app.database.store.keys import InvalidKey, encode_key
+from ropewalk.app.database.store.keys import ENCODERS, InvalidKey
 from ropewalk.app.database.store.totals import GROUP_END, entry_suffix
 
 Floats = NDArray[np.float64]
@@ -55,7 +55,8 @@ class WeightedWords(Words):
             counts.update(words if weight == 1 else {word: weight * each for word, each in Counter(words).items()})
         length = counts.total()
         ends = {count: key + _TWO_NUMBERS.pack(count, length) for count in set(counts.values())}
-        entries = [start + encode_key(word) + ends[counts[word]] for word in sorted(counts)]
+        encode = ENCODERS[str]
+        entries = [start + encode(word) + ends[counts[word]] for word in sorted(counts)]
         check_size(entries, key, RANKED_ENTRIES_BYTES_MAX)
         return entries
 

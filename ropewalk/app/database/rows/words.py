@@ -109,17 +109,13 @@ def search_words(text: str, *, ends_in_prefix: bool = False) -> set[SearchWord]:
 
     In a script without spaces they are its pairs. A lone character is found as the beginning of any pair.
     """
-    words: list[SearchWord] = []
+    words: list[str] = []
     for at, part in enumerate(_UNSPACED_RUN.split(_folded(text))):
-        if at % 2 == 0:
-            words += [SearchWord(each[:WORD_CHARS_MAX], False) for each in _WORD.findall(part)]
-        elif len(part) == 1:
-            words.append(SearchWord(part, True))
-        else:
-            words += [SearchWord(first + second, False) for first, second in pairwise(part)]
-    if words and ends_in_prefix:
-        words[-1] = SearchWord(words[-1].word, True)
-    return set(words)
+        words += _WORD.findall(part) if at % 2 == 0 else [*map("".join, pairwise(part))] or [part]
+    last = {SearchWord(words.pop()[:WORD_CHARS_MAX], True)} if words and ends_in_prefix else set()
+    return last | {
+        SearchWord(each[:WORD_CHARS_MAX], len(each) == 1 and bool(_UNSPACED_RUN.match(each))) for each in set(words)
+    }
 
 
 def text_in(row: Any, fields: Sequence[str]) -> str:
