@@ -8,10 +8,14 @@ Checked by: tests/app/test_equal_calls.py
 """
 
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from itertools import chain, combinations, islice, permutations, product
 from typing import Any, Final
 
 import msgspec
+
+from ropewalk.core.codec import checksum
+from ropewalk.core.sealed_values import SEALED_START
 
 SPELLINGS_MAX: Final = 6_000
 SPELLINGS_BYTES_MAX: Final = 1_048_576
@@ -76,10 +80,21 @@ def canonical(json: bytes, layout: Layout) -> bytes:
 
 def are_equal(first: bytes, second: bytes, layout: Layout) -> bool:
     """Return True if two objects of arguments mean the same. Invalid ones are equal only byte for byte."""
+    if first.startswith(SEALED_START) or second.startswith(SEALED_START):
+        return digest_of(first, layout) == digest_of(second, layout)
     try:
         return first == second or canonical(first, layout) == canonical(second, layout)
     except (ValueError, LookupError, AttributeError, RecursionError, msgspec.MsgspecError):
         return False
+
+
+def digest_of(json: bytes, layout: Layout) -> str:
+    """Return a checksum that equal objects of arguments share. A sealed one has that of its plain form."""
+    with suppress(ValueError, LookupError, AttributeError, RecursionError, msgspec.MsgspecError):
+        if json.startswith(SEALED_START):
+            return str(msgspec.json.decode(json)["digest"])
+        json = canonical(json, layout)
+    return checksum(json).hex()
 
 
 def spellings(json: bytes, layout: Layout) -> Iterator[bytes]:

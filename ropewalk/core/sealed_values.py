@@ -7,7 +7,11 @@ from typing import Final
 
 import msgspec
 
+from ropewalk.core.codec import checksum
+
 SEALED_MEMBER: Final = "$sealed"
+SEALED_START: Final = b'{"%b":' % SEALED_MEMBER.encode()
+"""The beginning of a sealed value's JSON."""
 
 _MEMBER: Final = msgspec.msgpack.encode(SEALED_MEMBER)
 
@@ -18,8 +22,21 @@ def is_sealed_value(value: bytes) -> bool:
 
 
 def are_same_values(one: bytes, other: bytes) -> bool:
-    """Return True if values in MessagePack are equal, or are sealed with the same digest."""
-    if one == other or not (is_sealed_value(one) and is_sealed_value(other)):
+    """Return True if values in MessagePack are equal, or have the same digest while at least one is sealed."""
+    if one == other or not (is_sealed_value(one) or is_sealed_value(other)):
         return one == other
+    if not is_sealed_value(one):
+        one, other = other, one
     first, second = (msgspec.msgpack.decode(each) for each in (one, other))
-    return type(first) is type(second) is dict and "digest" in first and first["digest"] == second.get("digest")
+    if type(first) is not dict or "digest" not in first:
+        return False
+    if is_sealed_value(other):
+        return type(second) is dict and first["digest"] == second.get("digest")
+    # Only a value with the id of a key is sealed in one call and plain in another. No earlier release has any.
+    return "id" in first and first["digest"] == checksum(msgspec.json.encode(second, order="sorted")).hex()
+
+
+def input_checksum(value: bytes) -> bytes:
+    """Return a checksum of a run's input in MessagePack that doesn't depend on its ciphertext."""
+    sealed = msgspec.msgpack.decode(value) if is_sealed_value(value) else None
+    return checksum(str(sealed.get("digest")).encode() if type(sealed) is dict else value)

@@ -334,10 +334,10 @@ def test_a_ciphertext_of_release_0_3_0_is_never_read_as_the_value():
 def test_steps_with_encrypted_arguments_are_replayed_and_take_effect_once(monkeypatch):
     c, seen, call = clinic(row := model(ENCRYPTED)), [], steps._call
 
-    async def repeated_as_after_a_crash(function, sent, is_migrated, lease):
+    async def repeated_as_after_a_crash(app, use, function, sent, is_migrated, lease):
         first = function._call_of((), function.arguments.decode(sent.arguments), is_enqueued=True)
-        await call(function, first, is_migrated, lease)
-        return await call(function, sent, is_migrated, lease)
+        await call(app, use, function, first, is_migrated, lease)
+        return await call(app, use, function, sent, is_migrated, lease)
 
     def note(given: row) -> None:
         seen.append(given.x)

@@ -4,13 +4,14 @@
 
 The blanks after the status are the bits of a `Subclass`, as spaces and tabs. Replies, results of jobs and journals
 store this array, and nodes of every release decode it as three items. So those of 0.10.0 read a plain `Refuse`.
+A refusal that may quote a secret shows only its code and status. Its `Subclass` has all of it, sealed.
 
 Promise:    this form is stored. No code of the subclass runs when it is restored, and no module is imported.
 Checked by: tests/app/test_refusal_classes.py
 """
 
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import cache
 from typing import TYPE_CHECKING, Any, Final
@@ -21,6 +22,7 @@ from ropewalk.app.errors import Refuse
 
 if TYPE_CHECKING:
     from ropewalk.app.database.rows.codec import RowCodec
+    from ropewalk.app.database.rows.encodings import Encoded
 
 ATTRIBUTES_BYTES_MAX: Final = 8_192
 """The size of the attributes that a refusal keeps. Their stored form is eight times as long."""
@@ -31,6 +33,8 @@ _TO_DIGITS: Final = bytes.maketrans(_BLANKS, b"01")
 
 _UNDEFINED: Final = "_undefined_subclass"
 """The attribute in which a plain `Refuse` passes on a subclass that this process lacks."""
+
+_SEALED: Final = "(sealed)"
 
 _NOT_KEPT: Final = frozenset({"code", "detail", "status", "__notes__"})
 
@@ -51,9 +55,26 @@ def refusal_json(error: Refuse, detail_chars_max: int | None = None) -> bytes:
 
 def refusal_from(json: bytes) -> Refuse:
     """Decode a refusal."""
-    plain, subclass = split_subclass(json)
+    plain, subclass = split_subclass(opened_refusal(json))
     error = Refuse(*msgspec.json.decode(plain, type=tuple[str, str, int]))
     return error if subclass is None else _as_subclass(error, subclass)
+
+
+def sealed_refusal(error: Refuse, sealed: bytes) -> Refuse:
+    """Return the refusal to store in place of one whose JSON is `sealed`."""
+    shown = Refuse(error.code, "Its text is encrypted.", error.status)
+    vars(shown)[_UNDEFINED] = Subclass("", _SEALED, {"json": sealed.decode()})
+    return shown
+
+
+def opened_refusal(json: bytes, known: "Sequence[Encoded]" = ()) -> bytes:
+    """Return a refusal's JSON in the clear, unless this code can't decode it."""
+    if (subclass := split_subclass(json)[1]) is not None and subclass.name == _SEALED:
+        from ropewalk.app.database.rows.data_keys import opened_json
+
+        with suppress(ValueError):
+            return opened_json(subclass.attributes["json"].encode(), known)
+    return json
 
 
 def with_subclass(plain: bytes, subclass: Subclass | None) -> bytes:

@@ -133,6 +133,7 @@ from ropewalk.core.effects import At, Effect, Send
 from ropewalk.core.keyed import Applied
 from ropewalk.core.keyed_state.state import CachedTable, keys_after
 from ropewalk.core.machine import Batch, Outcome, Saved
+from ropewalk.core.sealed_values import are_same_values
 from ropewalk.errors import Rejected
 
 __all__ = ["UNKNOWN", "VERSION", "WorkflowMachine", "Writes", "answer", "apply", "check", "settings_of", "summary_of"]
@@ -433,7 +434,7 @@ def _for_successor(
         case StartWithOptions(terms=RunTerms(reuse="same")) if run.is_forgotten:
             return None
         case StartWithOptions(replaces_cancelled=True) if run.successor:
-            if encode_value(SUCCESSOR.decode(run.successor[0]).input) != encode_value(command.input):
+            if not are_same_values(*map(encode_value, (SUCCESSOR.decode(run.successor[0]).input, command.input))):
                 raise Rejected(f"The id {command.id!r} was already used with another input. Use a new one.")
             return run
         case StartWithOptions(replaces_cancelled=True):

@@ -57,6 +57,7 @@ from ropewalk.coordination.workflows.step_changes import StepChanges
 from ropewalk.coordination.workflows.step_names import StepNames
 from ropewalk.coordination.workflows.step_requests import StepRequest
 from ropewalk.core.codec import checksum, decode_value, encode_value
+from ropewalk.core.sealed_values import input_checksum
 from ropewalk.core.signatures import signature_of
 from ropewalk.errors import Bug, Rejected, described, sentence
 from ropewalk.observability.function_meters import FunctionMeters
@@ -304,7 +305,7 @@ class Replay:
                         self._exhausted.clear()
                     self._resolve(ask, entry)
             case What.STARTED:
-                self.input_stamp, self.input_digest = entry.stamp or b"", checksum(entry.value)
+                self.input_stamp, self.input_digest = entry.stamp or b"", input_checksum(entry.value)
                 self.terms = terms_in(entry)
                 if any(each and each.queued for each in (self.terms, self._workflow.terms)):
                     self.signals = SignalQueues()

@@ -51,6 +51,7 @@ from ropewalk.core.codec import encode_value
 from ropewalk.core.effects import At, Send
 from ropewalk.core.keyed import Applied
 from ropewalk.core.old_marks import differ_only_by_marks
+from ropewalk.core.sealed_values import are_same_values
 
 SUCCESSOR: Final = msgspec.msgpack.Decoder(StartWithOptions | Answer)
 
@@ -71,7 +72,7 @@ def start_run(
     run = run_in(state, id_)
     if run is not None:
         started = first_start(state, id_, run)
-        if run.workflow == new.workflow and started is not None and started.value == value:
+        if run.workflow == new.workflow and started is not None and are_same_values(started.value, value):
             return Applied(summary_of(id_, run, with_result=True))
         return Applied(id_used(id_))
     if len(value) > VALUE_BYTES_MAX and version >= rules.VALUES_MAY_BE_LARGE:

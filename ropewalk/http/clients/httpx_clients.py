@@ -138,7 +138,7 @@ class OperatorAuth(httpx.Auth):
 
 def wants_local_key(response: httpx.Response) -> bool:
     """Return True if a node has refused a request, or a part of its health, for want of its local key."""
-    return response.headers.get("www-authenticate") == LOCAL_KEY_HEADER
+    return LOCAL_KEY_HEADER in response.headers.get_list("www-authenticate")
 
 
 def async_http_client(

@@ -213,6 +213,9 @@ PROCESS_TASK: Final = ExtensionKey[Callable[[Any], Coroutine[Any, Any, None]] | 
 )
 """A task like `LEADER_TASK` that runs in each process, for the partitions that it leads."""
 
+NEEDS_CURRENT_WORKERS: Final = ExtensionKey[Callable[[], bool] | None]("ropewalk.needs_current_workers", default=None)
+"""Tells whether the service now stores values that a worker of the previous release would misread."""
+
 AFTER_ARCHIVE: Final = ExtensionKey[Callable[[Any, int], Awaitable[None]] | None](
     "ropewalk.after_archive", default=None
 )

@@ -42,6 +42,7 @@ from ropewalk.app.database.evolution.stamps import AppCode, Declared, Stamp
 from ropewalk.app.database.limits import NESTING_MAX
 from ropewalk.app.database.rows.codec import TAG_BYTES
 from ropewalk.app.database.rows.codecs import CONSTANT_FACTORIES, INVALID, Codec, is_invalid_model, reason_of, to_json
+from ropewalk.app.database.rows.data_keys import opened_json
 from ropewalk.app.database.rows.encodings import EncodingError, encoding_classes
 from ropewalk.app.database.rows.forms import (
     INTEGER_LENGTH_MAX,
@@ -53,7 +54,7 @@ from ropewalk.app.database.rows.forms import (
 )
 from ropewalk.app.database.rows.layouts import NO_DEFAULT, DeclaredField, default_json, layout_of, rewritten
 from ropewalk.app.database.rows.origins import all_rows, marks_of
-from ropewalk.app.database.rows.sealed_values import sealed_json
+from ropewalk.app.database.rows.sealed_values import is_sealed, sealed_json
 from ropewalk.app.database.rows.stored import is_stored_row
 from ropewalk.app.database.store.keys import field_names
 from ropewalk.app.errors import AppUsageError, Refuse
@@ -229,6 +230,11 @@ class Arguments:
         """Return the values of an object that `accept` or `encode` has made."""
         if parsed := self.parse_usual(json, True):
             return parsed[1]
+        if is_sealed(json):
+            try:
+                return self.decode(self.opened(json))
+            except Unconvertible as error:
+                raise self._invalid(str(error)) from error
         given, values = self._members(self._current(json)), {}
         if ORDER in given:
             return self.decode(restored_order(json))
@@ -241,6 +247,13 @@ class Arguments:
             except INVALID as error:
                 raise self._invalid_value(name, error) from error
         return self._validated(given, values)
+
+    def opened(self, json: bytes) -> bytes:
+        """Return a stored object in the clear, if it is sealed as a whole. Raises Unconvertible."""
+        try:
+            return opened_json(json, self._code.encodings) if is_sealed(json) else json
+        except EncodingError as error:
+            raise Unconvertible(f"{error}.") from error
 
     def decode_stored(self, json: bytes, stamp: bytes) -> dict[str, Any]:
         """Do as `decode` does for an object that other code may have stored."""
@@ -259,7 +272,7 @@ class Arguments:
         is_newer: bool = False,
     ) -> Converted:
         """Return an object of other code for `decode`. Raises Unconvertible."""
-        json = restored_order(json)
+        json = restored_order(self.opened(json))
         if not stamp:
             # Only a schedule still writes no stamp.
             if self._members(json).keys() <= {"due"}:
@@ -433,6 +446,8 @@ class Arguments:
 
     def is_retry_of(self, stored: bytes, json: bytes, stamp: bytes = b"") -> bool:
         """Return True if an object equals the one that any release has stored for a run, or its conversion."""
+        with suppress(Unconvertible):
+            stored, json = self.opened(stored), self.opened(json)
         with suppress(Unconvertible, Refuse):
             if are_equal(self.converted(stored, stamp, TIMER).json, json, self.layout):
                 return True

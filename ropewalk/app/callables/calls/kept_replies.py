@@ -18,6 +18,7 @@ from ropewalk.app.callables.calls.contracts import is_migrated_step
 from ropewalk.app.callables.calls.results import ResultCodec
 from ropewalk.app.database.evolution.chain import Unconvertible
 from ropewalk.app.database.messages import KEY_REUSED, RESULT, RESULT_OUTDATED, Call, LeasedCall, value_in
+from ropewalk.app.database.rows.encodings import SecretUse
 from ropewalk.app.database.transactions.step_replies import Run
 from ropewalk.coordination.jobs.receipts import Receipts
 from ropewalk.core import json_layouts
@@ -50,7 +51,7 @@ class KeptReply(NamedTuple):
     def keep(self, reply: bytes, token: str = "") -> tuple[bytes, str]:
         """Store a reply, and return it. A refusal has had no effect, so its command may run again."""
         if reply.startswith(RESULT):
-            result = self.results.stamped(value_in(reply))
+            result = self.results.stamped(value_in(reply), use=SecretUse(True))
             receipt = _Receipt(self.call.name, next(self._digests()), result.value, result.stamp, token)
             self.receipts.add(self.name, msgspec.msgpack.encode(receipt))
         return reply, token
@@ -75,6 +76,8 @@ class KeptReply(NamedTuple):
         yield from map(checksum, json_layouts.spellings(json, layout))
 
 
-def run_of(app: str, step: "StepIdentity | None") -> Run | None:
+def run_of(app: str, step: "StepIdentity | None", use: SecretUse | None) -> Run | None:
     """Return the job or run of an app that a step belongs to."""
-    return None if step is None else Run(app, step.run, step.incarnation, is_workflow=bool(step.step))
+    if step is None:
+        return None
+    return Run(app, step.run, step.incarnation, bool(step.step), has_secret=use is not None and use.is_used)

@@ -17,6 +17,7 @@ from uuid import UUID
 import msgspec
 from msgspec.structs import replace
 
+from ropewalk.app.callables.calls.secret_copies import sealed_value, sealing_key
 from ropewalk.app.database.evolution import old_stamps
 from ropewalk.app.database.evolution.chain import Unconvertible
 from ropewalk.app.database.evolution.conversion import RESULT, STEP, Converted, Loader, convert
@@ -27,11 +28,13 @@ from ropewalk.app.database.evolution.stamps import AppCode, Declared, Stamp, dec
 from ropewalk.app.database.evolution.untyped_replies import ReplyPrefixes, check_prefix
 from ropewalk.app.database.rows.codec import MARK, TAG_BYTES, RowCodec
 from ropewalk.app.database.rows.codecs import INVALID, Codec
-from ropewalk.app.database.rows.encodings import Encoded, encoding_classes, encodings_of
+from ropewalk.app.database.rows.data_keys import opened_json
+from ropewalk.app.database.rows.encodings import Encoded, EncodingError, SecretUse, encoding_classes, encodings_of
 from ropewalk.app.database.rows.forms import NATIVE, TAG, VALUE, differences, has_named_zone, same
 from ropewalk.app.database.rows.layouts import layout_of, rewritten
 from ropewalk.app.database.rows.origins import all_rows
 from ropewalk.app.database.rows.records import IS_RESULT, RecordForm
+from ropewalk.app.database.rows.sealed_values import is_sealed
 from ropewalk.coordination.jobs.limits import VALUE_BYTES_MAX
 from ropewalk.coordination.jobs.messages import RELEASE_BYTES, Stamped
 from ropewalk.core.json_layouts import Layout, LayoutNode, decode_exactly
@@ -125,7 +128,9 @@ class ResultCodec:
         """Return the value of `encode_whole`."""
         return self.codec.exact.load(json) if json.endswith(MARK) else self.decode(json)
 
-    def stamped(self, json: bytes, result: object = None, *, is_step: bool = False) -> Stamped:
+    def stamped(
+        self, json: bytes, result: object = None, *, is_step: bool = False, use: SecretUse | None = None
+    ) -> Stamped:
         """Return an encoded result with its stamp. A step's rows get their stored form, which an upgrade needs."""
         if json == b"null":
             return Stamped(json, b"")
@@ -142,6 +147,8 @@ class ResultCodec:
             result = None
             with suppress(*INVALID):
                 result = self.decode_whole(json)
+        if (key := sealing_key(self._code, use)) is not None:
+            json = sealed_value(key, json)
         return Stamped(json, declared.stamp_of(result))
 
     def _sealed(self, json: bytes, result: object) -> bytes:
@@ -159,7 +166,8 @@ class ResultCodec:
         if self.may_have_zones and _ZONED in json:
             # HTTP has dropped the mark of `with_zones`.
             json = json.rstrip() + MARK
-        result = self.stamped(json, is_step=True)
+        # A reply doesn't say whether its function has used a secret.
+        result = self.stamped(json, is_step=True, use=SecretUse(True))
         if not (prefix and result.stamp):
             return result
         stamp = encoded(replace(decoded(result.stamp), prefix=prefix.decode()))
@@ -223,6 +231,11 @@ class ResultCodec:
     ) -> Converted:
         if json == b"null":
             return Converted(json)
+        if is_sealed(json):
+            try:
+                json = opened_json(json, self._code.encodings)
+            except EncodingError as error:
+                raise Unconvertible(f"{error}.") from error
         if not stamp:
             json, stamp = old_stamps.of_result(json, self.declared, ended_ns)
         return convert(json, stamp, self.declared, reading, self._loader, deploy=deploy)

@@ -1,6 +1,7 @@
 """The stored form of a reply that may have `Encoded` fields. The log and the remembered replies have only this form.
 
     ="admit:Z0FB…" ⏎        the command's name, and its whole reply after each encoding of its result, in Base64
+    !{"$sealed": …}" ⏎      any kind of reply of a command that has used a secret: see `calls.secret_copies`
 
 A reply is public JSON, which serializers may have reshaped, so it is encoded as a whole. Release 0.9.0 takes the
 end for an unknown mark of `calls.contracts`, and answers a retry with `result_outdated`.
@@ -18,7 +19,9 @@ import msgspec
 
 from ropewalk.app.callables.calls.functions import Function
 from ropewalk.app.database.messages import RESULT, RESULT_OUTDATED
-from ropewalk.app.database.rows.encodings import Encoded
+from ropewalk.app.database.rows.data_keys import DataKey, opened_json
+from ropewalk.app.database.rows.encodings import Encoded, EncodingError
+from ropewalk.app.database.rows.sealed_values import is_sealed
 from ropewalk.app.errors import AppUsageError
 from ropewalk.core.proposal import SEALED
 
@@ -40,10 +43,19 @@ def sealed(command: Function[Any, Any], result: bytes) -> bytes:
     return b'"%b:%b%b' % (command.name.encode(), b64encode(stored), SEALED)
 
 
-def opened(commands: Mapping[str, Function[Any, Any]], reply: bytes) -> bytes:
+def sealed_whole(key: DataKey, json: bytes) -> bytes:
+    """Return the stored form of a reply without its kind, for a command that has used a secret."""
+    return json if json.endswith(SEALED) or json.strip() == b"null" else key.sealed(json) + SEALED
+
+
+def opened(commands: Mapping[str, Function[Any, Any]], reply: bytes, known: Sequence[Encoded] = ()) -> bytes:
     """Return a stored reply as its caller gets it, or `RESULT_OUTDATED` if this code can't decode it."""
     if not reply.endswith(SEALED):
         return reply
+    if is_sealed(reply[1:]):
+        with suppress(EncodingError):
+            return reply[:1] + opened_json(reply[1 : -len(SEALED)], known)
+        return RESULT_OUTDATED
     name, _, stored = reply[len(RESULT) + 1 : -len(SEALED)].rpartition(b":")
     declared = commands[name.decode()].results.encodings if name.decode() in commands else []
     # An encoding that is being removed may have been in use.

@@ -32,6 +32,24 @@ IS_STORING: Final = ContextVar("ropewalk_encodes_fields", default=False)
 """True while a row is dumped for the store."""
 
 
+class SecretUse:
+    """Whether a running call has used an `Encoded` field or a sealed value: see `calls.secret_copies`."""
+
+    __slots__ = ("is_used",)
+
+    def __init__(self, is_used: bool = False) -> None:
+        self.is_used = is_used
+
+
+SECRET_USE: Final[ContextVar[SecretUse | None]] = ContextVar("ropewalk_secret_use", default=None)
+
+
+def note_secret() -> None:
+    """Note that the running call has used a secret."""
+    if (use := SECRET_USE.get()) is not None:
+        use.is_used = True
+
+
 class Encoded:
     """A field's encoding wherever it is stored, as in `diagnosis: Annotated[str, Encoded(box.encrypt, box.decrypt)]`.
 
@@ -74,6 +92,7 @@ class FieldEncodings:
         for name, encoding in self.declared.items():
             if encoding.encode is None or data.get(key := self._keys[name]) is None:
                 continue
+            note_secret()
             try:
                 stored = encoding.encode(json := msgspec.json.encode(data[key]))
                 data[key], restored = {TAG: ENCODED, VALUE: b64encode(stored).decode()}, encoding.decode(stored)
@@ -87,6 +106,7 @@ class FieldEncodings:
         """Return the JSON data of a field with the tag `ENCODED`. Raises EncodingError."""
         if name not in self.declared:
             raise EncodingError(f"{self._shown(name)} is stored encoded. To undo that, use Encoded(None, decode)")
+        note_secret()
         try:
             return msgspec.json.decode(self.declared[name].decode(b64decode(data[VALUE])))
         except Exception as error:

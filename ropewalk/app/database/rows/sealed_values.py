@@ -4,6 +4,7 @@
 
 Serializers may have reshaped the JSON, so it is encoded as a whole, with a checksum. A class may be renamed while its
 value waits, so a reader also tries its other encodings. A signal has a `digest`, by which its repeat is recognized.
+A value that may only be a copy of a secret has the form of `data_keys`.
 
 Promise:    this form is stored. A value is opened as it was sealed, or not at all.
 Checked by: tests/app/test_stored_values.py
@@ -12,16 +13,13 @@ Checked by: tests/app/test_stored_values.py
 from base64 import b64decode, b64encode
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from typing import Final
 
 import msgspec
 
 from ropewalk.app.database.rows.encodings import Encoded, EncodingError, encodings_of
 from ropewalk.app.database.rows.records import class_of_tag, tag_of_class
 from ropewalk.core.codec import checksum
-from ropewalk.core.sealed_values import SEALED_MEMBER
-
-_START: Final = b'{"%b":' % SEALED_MEMBER.encode()
+from ropewalk.core.sealed_values import SEALED_MEMBER, SEALED_START
 
 
 class _Sealed(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -48,24 +46,23 @@ def sealed_json(json: bytes, classes: Iterable[type], *, with_digest: bool = Fal
             stored = each.encode(stored) if each.encode else stored
         if _decoded(stored, encodings) != json:
             raise ValueError
+        text = b64encode(stored).decode()
     except Exception as error:
         raise EncodingError(
             f"Its {classes[0].__name__} can't be encoded ({type(error).__name__}). Both functions of `Encoded` must "
             "take any JSON"
         ) from error
     tags = [*map(tag_of_class, classes)]
-    return msgspec.json.encode(_Sealed(b64encode(stored).decode(), tags, digest if with_digest else ""))
+    return msgspec.json.encode(_Sealed(text, tags, digest if with_digest else ""))
 
 
 def is_sealed(json: bytes) -> bool:
     """Return True for the stored form."""
-    return json.startswith(_START)
+    return json.startswith(SEALED_START)
 
 
-def opened_json(json: bytes, known: Sequence[Encoded]) -> bytes:
-    """Return any JSON in the clear, by the encodings of its classes or the `known` ones. Raises EncodingError."""
-    if not is_sealed(json):
-        return json
+def opened_by_classes(json: bytes, known: Sequence[Encoded]) -> bytes:
+    """Undo `sealed_json`, by the encodings of its classes or the `known` ones. Raises EncodingError."""
     try:
         sealed = msgspec.json.decode(json, type=_Sealed)
     except ValueError:

@@ -36,12 +36,16 @@ _PAGE_BYTES: Final = 1_048_576
 
 
 class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A job or a workflow's run of an `app`. Without an `incarnation`, it is any run with this id."""
+    """A job or a workflow's run of an `app`. Without an `incarnation`, it is any run with this id.
+
+    The commands of one that `has_secret` may get it in their arguments: see `calls.secret_copies`. That isn't stored.
+    """
 
     app: str
     id: str
     incarnation: int | None = None
     is_workflow: bool = False
+    has_secret: bool = False
 
 
 class _Row(msgspec.Struct, frozen=True, array_like=True, gc=False):

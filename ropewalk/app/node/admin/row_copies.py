@@ -16,6 +16,7 @@ from ropewalk.app.database.evolution.shapes import ARGUMENTS, Catalog
 from ropewalk.app.database.evolution.stamps import decoded
 from ropewalk.app.database.rows.codec import MARK
 from ropewalk.app.database.rows.codecs import INVALID
+from ropewalk.app.database.rows.data_keys import opened_json
 from ropewalk.app.database.rows.definitions import TableDefinition
 from ropewalk.app.database.rows.records import RecordForm
 from ropewalk.app.database.store.keys import bounded, encode_key
@@ -80,6 +81,7 @@ def _keys_in(value: Stamped, table: TableDefinition) -> Iterator[bytes]:
     try:
         if not value.stamp or table.name not in (stamp := decoded(value.stamp)).app.rows.values():
             return
+        value = Stamped(opened_json(value.value, ()), value.stamp)
         data, is_input = decode_exactly(value.value), stamp.root == ARGUMENTS
         labeller = Labeller(stamp, Catalog(), "", (), len(value.value), arguments=data if is_input else None)
         root = labeller.label(

@@ -19,9 +19,11 @@ from ropewalk.app.callables.registry import Registry
 from ropewalk.app.database.evolution.chain import Unconvertible
 from ropewalk.app.database.evolution.conversion import TIMER
 from ropewalk.app.database.messages import Call, SeededCall
+from ropewalk.app.database.rows.encodings import SecretUse
 from ropewalk.app.errors import Refuse
 from ropewalk.app.node.once_in.identities import identity_of
 from ropewalk.coordination.jobs.messages import RELEASE_BYTES, Declined, LeasedJob, Stamped
+from ropewalk.core.sealed_values import SEALED_START
 
 
 async def run_command(code: Registry, backend: Backend, leased: LeasedJob) -> Stamped:
@@ -52,6 +54,7 @@ def _step_call(code: Registry, leased: LeasedJob) -> tuple[Command[Any, Any], Ca
         raise Declined(f"This code has no command {step.command}.")
     command = code.commands[step.command]
     try:
+        stored = command.arguments.opened(stored)
         arguments = command.arguments.converted(stored, leased.stamp, TIMER).json
         call = command.stored_call(arguments)
     except Unconvertible as error:
@@ -74,4 +77,5 @@ def _outdated_step(command: str, reason: str) -> Declined:
 
 def _options_of(code: Registry, leased: LeasedJob) -> Options:
     """Return the options under which the command of a schedule's or a step's job takes effect once."""
-    return Options(key=f"schedule\0{leased.id}", run=run_of(code.name, identity_of(leased)))
+    use = SecretUse(SEALED_START in leased.arguments)
+    return Options(key=f"schedule\0{leased.id}", run=run_of(code.name, identity_of(leased), use))

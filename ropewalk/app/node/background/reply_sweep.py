@@ -89,7 +89,7 @@ async def _finished_among(node: Node, runs: Sequence[Run]) -> frozenset[Run]:
         owner = node.colocated.get(app)
         service = owner and owner.companions.get(f"{app}-workflows" if is_workflow else f"{app}{SUFFIX}")
         query: Callable[[list[str]], msgspec.Struct] = FindUnfinishedRuns if is_workflow else FindUnfinishedJobs
-        unfinished = await _ask_all(cast(Node, service), query([each.id for each in group])) if service else set()
+        unfinished = await _ask_all(service, query([each.id for each in group])) if service else set()
         ids = {id_ for id_, _ in unfinished}
         for run in group:
             if not (run.id in ids if run.incarnation is None else (run.id, run.incarnation) in unfinished):

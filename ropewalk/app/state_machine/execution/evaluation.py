@@ -22,7 +22,8 @@ import msgspec
 from ropewalk.app.callables.calls.contracts import OutdatedCaller, is_migrated_step
 from ropewalk.app.callables.calls.event_handlers import AwaitedHandler, is_event, run_handler
 from ropewalk.app.callables.calls.load import LoadMeter
-from ropewalk.app.callables.calls.sealed_replies import opened, sealed
+from ropewalk.app.callables.calls.sealed_replies import opened, sealed, sealed_whole
+from ropewalk.app.callables.calls.secret_copies import seal_effects, sealing_key, watching
 from ropewalk.app.callables.calls.topic_handlers import run_topic_handler
 from ropewalk.app.callables.registry import Registry
 from ropewalk.app.database import messages
@@ -39,11 +40,13 @@ from ropewalk.app.database.limits import (
 from ropewalk.app.database.messages import Call, Results, SeededCall
 from ropewalk.app.database.rows.codecs import INVALID
 from ropewalk.app.database.rows.definitions import StoredTable, TableDefinition
+from ropewalk.app.database.rows.encodings import SecretUse
+from ropewalk.app.database.rows.sealed_values import is_sealed
 from ropewalk.app.database.rows.unknown_fields import UnknownMember
 from ropewalk.app.database.store.overlay import Overlay
 from ropewalk.app.database.store.schema import KEY_EPOCH, ORIGIN, QUEUE, SCHEMA, SPLIT_PLAN, Schema, prefix_of
 from ropewalk.app.database.store.version_store import VersionStore
-from ropewalk.app.database.transactions import key_epochs, queue, retry_permits, step_replies
+from ropewalk.app.database.transactions import key_epochs, key_ring, queue, retry_permits, step_replies
 from ropewalk.app.database.transactions.deletions import CASCADE
 from ropewalk.app.database.transactions.expiry import EXPIRE, table_of_timer
 from ropewalk.app.database.transactions.history import record_versions
@@ -58,7 +61,7 @@ from ropewalk.app.state_machine.deploys import migrations
 from ropewalk.app.state_machine.execution.repairs import BuiltInCommand, built_in
 from ropewalk.app.state_machine.execution.scheduler import QueueScheduler, QueueTask
 from ropewalk.app.state_machine.execution.subject_holds import SubjectHolds
-from ropewalk.app.state_machine.followed_tables.messages import LINK_STEP
+from ropewalk.app.state_machine.followed_tables.messages import LINK_LETTER, LINK_STEP
 from ropewalk.app.state_machine.spanning_locks.leases import WaitingCommand
 from ropewalk.app.state_machine.state import AppState, OwnResults
 from ropewalk.core import json_layouts
@@ -68,7 +71,7 @@ from ropewalk.core.codec import checksum
 from ropewalk.core.earlier_ids import AMBIGUOUS
 from ropewalk.core.lsm.sstable import DamagedFile
 from ropewalk.core.machine import NO_ID, Event, Failure, Message, Step
-from ropewalk.core.proposal import Waiter, WaitingEvaluation, reply_to_retry
+from ropewalk.core.proposal import SEALED, Waiter, WaitingEvaluation, reply_to_retry
 from ropewalk.core.reply_store import entry_for
 from ropewalk.errors import Bug, described
 from ropewalk.host.watchdog import Interrupted, Watch, WatchSeries
@@ -249,6 +252,8 @@ class AppEvaluation:
     pause_ns = 0
     key_epoch = b""
     """The number in the seeds of this record's requests, once `read_key_epoch` has found it."""
+    _given_secret: bytes | None = None
+    """The arguments of the last request whose job or run has used a secret."""
     _arrived_ns = 0
     """When the running enqueued command entered the inbox, if it may be an event."""
 
@@ -267,6 +272,7 @@ class AppEvaluation:
         self.with_history: dict[bytes, StoredTable] = {}
         self._reply_marks, self._own_stamps = self.code.derived[_marks_and_stamps, self.code]
         self._sealing = self.code.derived[_sealing_commands, self.code]
+        self._has_secrets = bool(self.code.encoding_classes)
         self.function_meters = leader.function_meters
         for table in tables.values():
             if table.history is not None:
@@ -438,6 +444,8 @@ class AppEvaluation:
         run = None
         if call.seed and request_id != NO_ID and name in commands:
             run, call = self._without_run(call)
+            if run is not None and run.has_secret:
+                run, self._given_secret = msgspec.structs.replace(run, has_secret=False), call.arguments
             if run is not None and (entry := step_replies.stored_entry(self.store, request_id, run)):
                 self.reply(self.repeated(command, reply_to_retry(self, command, caller, entry)))
                 return None
@@ -469,7 +477,7 @@ class AppEvaluation:
             return None
         except Refuse as refusal:
             count_refusal(self.function_meters.get(call.name), refusal)
-            reply = messages.refusal(refusal)
+            reply = getattr(refusal, "_sealed_reply", None) or messages.refusal(refusal)
         except Deferred as error:
             replies.append(messages.later(str(error)))
             if replies[-1] == messages.REROUTE and call.partition_key == BATCH_KEY:
@@ -549,9 +557,11 @@ class AppEvaluation:
             return reply
         with suppress(Interrupted, AppUsageError):
             watch = Watch(function.name, function.timeout_s or self.timeout_s)
-            reply = opened(self.code.commands, reply)
+            stored, reply = reply, opened(self.code.commands, reply, self.code.encodings)
             reply = watch.run(function.contracts.repeated, reply, call.stamp, self._leader.applied.schema)
             # The answer to a retry is in the log too.
+            if is_sealed(stored[1:]) and stored.endswith(SEALED) and (key := sealing_key(self.code, SecretUse(True))):
+                return reply[:1] + sealed_whole(key, reply[1:]) if reply.startswith(stored[:1]) else reply
             is_secret = call.name in self._sealing and reply.startswith(messages.RESULT)
             return messages.RESULT + sealed(function, reply[1:]) if is_secret else reply
         return messages.RESULT_OUTDATED
@@ -577,6 +587,8 @@ class AppEvaluation:
         self.is_routine &= not sleeps
         if self.with_history and self._leader.applied.expires_versions and self._leader.applied.held_ns is None:
             self._expire_versions()
+        if self._has_secrets:
+            self.store.writes.update(key_ring.new_keys(self.store, self.store.writes, self.code.chain.number))
         self.check_reads()
         writes = list(chain.from_iterable(self.store.writes.items()))
         results = msgspec.structs.replace(
@@ -619,8 +631,19 @@ class AppEvaluation:
                 run = partial(run_handler, self.code, function, call, self._arrived_ns)
             else:
                 run = partial(function.run_for, call.stamp)
+        use = None
+        if self._has_secrets and call.name not in (INBOX, LINK_STEP, LINK_LETTER):
+            use = SecretUse(
+                call.arguments is self._given_secret or call.name in self.code.derived[_taking_secrets, self.code]
+            )
+            run = partial(watching, use, run)
         try:
             result = run_in(transaction, call.name, timeout_s, run, transaction, call.arguments, is_enqueued)
+        except Refuse as refusal:
+            if use is not None and (key := sealing_key(self.code, use)):
+                reply = messages.refusal(refusal)
+                vars(refusal)["_sealed_reply"] = reply[:1] + sealed_whole(key, reply[1:])
+            raise
         except UnknownMember as error:
             if is_enqueued:
                 raise Parked("It reads a row with a value that only a later release knows.") from error
@@ -647,6 +670,12 @@ class AppEvaluation:
         if excess > 0 and excess > min(transaction.inherited_bytes, STAMPS_BYTES_MAX):
             detail = f"The changes and the result of {call.name} ({command.line}) have {size + len(result)} bytes"
             raise too_large(detail, transaction)
+        if use is not None and (key := sealing_key(self.code, use)):
+            # The limit has counted the plain values.
+            size += seal_effects(key, self.code, transaction)
+            if not is_enqueued and (mark := self._reply_marks.get(call.name, b"")) and not result.endswith(b"\n"):
+                result += mark
+            result = result if is_enqueued else sealed_whole(key, result)
         return result, size
 
     def keep(self, transaction: Transaction, name: str, cause: int, size: int) -> None:
@@ -681,9 +710,10 @@ class AppEvaluation:
             self._queue_start = key
 
     def _fail(self, step: Step, index: int, name: str, error: BaseException, letter: bytes = b"") -> None:
-        failure = Failure(
-            step, index, described(error)[:_ERROR_CHARS_MAX], line_that_raised(error, self._line_of(name)), letter
-        )
+        text = described(error)
+        if isinstance(error, Refuse) and hasattr(error, "_sealed_reply"):
+            text = described(Refuse(error.code, "Its text is not stored, since the command has used a secret."))
+        failure = Failure(step, index, text[:_ERROR_CHARS_MAX], line_that_raised(error, self._line_of(name)), letter)
         self.results.failures.append(failure)
         self.size += len(failure.error) + len(letter)
         self.is_full |= self.size >= RECORD_RESULT_BYTES
@@ -707,6 +737,15 @@ def _marks_and_stamps(code: Registry) -> tuple[dict[str, bytes], dict[str, tuple
 
 def _sealing_commands(code: Registry) -> set[str]:
     return {name for name, each in code.commands.items() if each.results.encodings}
+
+
+def _taking_secrets(code: Registry) -> set[str]:
+    """Return the commands whose arguments may have an `Encoded` field."""
+    return {
+        name
+        for name, each in code.commands.items()
+        if any(each.codecs[parameter].encodings for parameter in each.signature.parameters)
+    }
 
 
 def _has_begun(waiter: Waiter | None) -> bool:

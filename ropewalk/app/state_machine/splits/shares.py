@@ -9,7 +9,15 @@ from enum import IntEnum
 import msgspec
 
 from ropewalk.app.database.store.keys import first_value
-from ropewalk.app.database.store.schema import PREFIX_BYTES, QUEUE, QUEUE_KEYS, STEP_REPLIES, Schema, prefix_of
+from ropewalk.app.database.store.schema import (
+    KEY_RING,
+    PREFIX_BYTES,
+    QUEUE,
+    QUEUE_KEYS,
+    STEP_REPLIES,
+    Schema,
+    prefix_of,
+)
 from ropewalk.app.database.store.totals import is_leaving
 from ropewalk.app.database.store.version_store import from_row_key
 from ropewalk.app.database.transactions import queue
@@ -64,7 +72,7 @@ class Shares(msgspec.Struct, frozen=True, array_like=True):
             if key.startswith(QUEUE):
                 partition_key = queue.ENQUEUED.decode(value).call.partition_key
                 return [(self.own if partition_key == INBOX else self._heir(hash_of(partition_key)), key)]
-            if key.startswith(STEP_REPLIES):
+            if key.startswith((STEP_REPLIES, KEY_RING)):
                 return [(each, key) for each in (self.own, *self.children)]
             if is_leaving(key):
                 # A child adds up its own totals.

@@ -271,7 +271,11 @@ def test_a_separate_worker_can_send_a_migrated_step(tmp_path):
     async def send_step():
         STEP.set(Step("step:1", None, "step:1"))
         await steps._call(
-            worker.app.name, worker.settle, worker.settle.call_from(b'{"account":1,"cents":5}'), is_migrated=True
+            worker.app.name,
+            None,
+            worker.settle,
+            worker.settle.call_from(b'{"account":1,"cents":5}'),
+            is_migrated=True,
         )
 
     with connected(worker, server, tmp_path):

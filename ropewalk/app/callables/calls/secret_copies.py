@@ -1,0 +1,166 @@
+"""Seals what a call stores outside rows, once it has used a secret. No type says where a copy of the secret has gone.
+
+    a call has used a secret if it         and then these are sealed
+    reads or writes an `Encoded` field     a command's timers, jobs, starts, answers, events, reply and refusal
+    gets a sealed value                    a job's or step's result and refusal
+    is a job or step, and gets a reply     a workflow's later steps, children, continuation and result
+
+A command may write the field after it has copied the value, so its effects are sealed when it has returned.
+
+Promise:    every reader gets the plain value. An app without encodings does none of this.
+Not given:  sealing while a node of release 0.10 runs, or by an encoding that can't take a key.
+Checked by: tests/app/test_secret_copies.py
+"""
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from typing import Final, TypeVar
+
+import msgspec
+from msgspec.structs import replace
+
+from ropewalk.app.database.evolution.stamps import AppCode, decoded, encoded, plain_stamp
+from ropewalk.app.database.refusal_classes import refusal_json, sealed_refusal
+from ropewalk.app.database.rows.data_keys import DataKey, current_key
+from ropewalk.app.database.rows.encodings import SECRET_USE, SecretUse
+from ropewalk.app.database.rows.sealed_values import is_sealed
+from ropewalk.app.database.store.schema import QUEUE
+from ropewalk.app.database.transactions import queue
+from ropewalk.app.database.transactions.inbox import ENTRIES, INBOX_TAG
+from ropewalk.app.database.transactions.relays import RELAY_TAG, relayed
+from ropewalk.app.database.transactions.transaction import Transaction
+from ropewalk.app.errors import Refuse
+from ropewalk.coordination.jobs.limits import ERROR_CHARS_MAX, VALUE_BYTES_MAX
+from ropewalk.coordination.jobs.messages import RELEASE_BYTES, Enqueue
+from ropewalk.core.codec import checksum, encode_value
+from ropewalk.core.json_layouts import digest_of
+from ropewalk.core.machine import Event, Message
+from ropewalk.core.sealed_values import is_sealed_value
+
+T = TypeVar("T")
+
+_MEMBERS: Final = msgspec.msgpack.Decoder(dict[str, msgspec.Raw])
+_SORTED: Final = msgspec.json.Encoder(order="sorted")
+_UNCHANGED: Final = nullcontext()
+_EMPTY: Final = (b"{}", b"null")
+
+
+def begin_use(code: AppCode) -> None:
+    """Watch the running job or workflow for uses of secrets, if its app has any."""
+    SECRET_USE.set(SecretUse() if code.encoding_classes else None)
+
+
+def watching(use: SecretUse | None, work: Callable[..., T], *arguments: object) -> T:
+    """Call a function as a part of the call with this `use`, in whatever context."""
+    token = SECRET_USE.set(use)
+    try:
+        return work(*arguments)
+    finally:
+        SECRET_USE.reset(token)
+
+
+def sealing_key(code: AppCode, use: SecretUse | None = None) -> DataKey | None:
+    """Return the key with which a call, by default the running one, must seal what it stores, or None."""
+    use = use or SECRET_USE.get()
+    if use is None or not (use.is_used and code.encoding_classes) or code.has_older_nodes():
+        return None
+    return current_key(code.encoding_classes)
+
+
+def sealed_value(key: DataKey, json: bytes, *, digest: str = "") -> bytes:
+    """Return arguments or a result in the stored form. Raises Refuse if only that form is too large."""
+    if json in _EMPTY or is_sealed(json):
+        return json
+    if len(sealed := key.sealed(json, digest)) > VALUE_BYTES_MAX >= len(json):
+        detail = f"A value has {len(sealed)} bytes once it is encrypted, over the limit of {VALUE_BYTES_MAX}."
+        raise Refuse("too_large", f"{detail} Store it elsewhere, and pass its name.", 413)
+    return sealed
+
+
+def sealed_data(key: DataKey, data: object) -> object:
+    """Do as `sealed_value` does for a run's input or an answer, which the journal stores with sorted members."""
+    json = _SORTED.encode(data)
+    sealed = sealed_value(key, json, digest=checksum(json).hex())
+    return data if sealed is json else msgspec.json.decode(sealed)
+
+
+def sealed_job(key: DataKey, job: Enqueue) -> Enqueue:
+    """Return a job with sealed arguments. The queue recognizes its repeat by their digest."""
+    return replace(job, arguments=sealed_value(key, job.arguments, digest=digest_of(job.arguments, job.layout)))
+
+
+@contextmanager
+def _sealing_refusals(code: AppCode, use: SecretUse | None) -> Iterator[None]:
+    try:
+        yield
+    except Refuse as refusal:
+        if (stored := refusal_to_store(code, refusal, use)) is refusal:
+            raise
+        raise stored from None
+
+
+def sealing_refusals(code: AppCode, use: SecretUse | None = None) -> AbstractContextManager[None]:
+    """Return a context for a job's or step's function, in which its refusal becomes a `refusal_to_store`."""
+    return _sealing_refusals(code, use) if code.encoding_classes else _UNCHANGED
+
+
+def refusal_to_store(code: AppCode, refusal: Refuse, use: SecretUse | None = None) -> Refuse:
+    """Return the refusal of a job, step or run as the queue or the journal must store it."""
+    if (key := sealing_key(code, use)) is None:
+        return refusal
+    return sealed_refusal(refusal, key.sealed(refusal_json(refusal, ERROR_CHARS_MAX)))
+
+
+def seal_effects(key: DataKey, code: AppCode, transaction: Transaction) -> int:
+    """Seal the timers, messages and events of a command that has returned. Return how many bytes that adds."""
+    store, sent, events = transaction.store, transaction.sent, transaction.events
+    timers = {name: row for name, row in store.writes.items() if row and name.startswith(QUEUE)}
+    plain_bytes = _size(timers, sent, events)
+    store.update(timers := {name: _sealed_timer(key, row) for name, row in timers.items()})
+    sent[:] = [replace(each, command=_sealed_message(key, each.command)) for each in sent]
+    events[:] = [_sealed_event(key, code, each) for each in events]
+    return _size(timers, sent, events) - plain_bytes
+
+
+def _size(timers: Mapping[bytes, bytes], sent: Sequence[Message], events: Sequence[Event]) -> int:
+    return (
+        sum(map(len, timers.values())) + sum(len(each.command) for each in sent) + sum(each.size for each in events)
+    )
+
+
+def _sealed_timer(key: DataKey, row: bytes) -> bytes:
+    call = queue.ENQUEUED.decode(row).call
+    if not call.name.isidentifier() or call.arguments in _EMPTY or is_sealed(call.arguments):
+        return row
+    # The row keeps as many members as it has.
+    others = msgspec.msgpack.decode(row, type=list[msgspec.Raw])[1:]
+    return msgspec.msgpack.encode([replace(call, arguments=key.sealed(call.arguments)), *others])
+
+
+def _sealed_message(key: DataKey, command: bytes) -> bytes:
+    if (inner := relayed(command)) is not None:
+        return RELAY_TAG + msgspec.msgpack.encode((inner.to, _sealed_message(key, inner.command)))
+    if command.startswith(INBOX_TAG):
+        entry = ENTRIES.decode(command[len(INBOX_TAG) :])
+        return replace(entry, arguments=msgspec.Raw(sealed_value(key, bytes(entry.arguments)))).encoded()
+    members: Mapping[str, msgspec.Raw] = {}
+    # A revocation is an array, and has no value.
+    with suppress(msgspec.ValidationError):
+        members = _MEMBERS.decode(command)
+    if "arguments" in members:
+        return msgspec.msgpack.encode(sealed_job(key, msgspec.msgpack.decode(command, type=Enqueue)))
+    # These are a workflow's `Start` and `Answer`.
+    for name in members.keys() & {"input", "value"}:
+        data = sealed_data(key, msgspec.msgpack.decode(members[name]))
+        return msgspec.msgpack.encode({**members, name: data})
+    return command
+
+
+def _sealed_event(key: DataKey, code: AppCode, event: Event) -> Event:
+    stamp = decoded(event.stamp) if event.stamp else None
+    if (stamp and stamp.sealed_by and is_sealed_value(event.data)) or event.data == encode_value(None):
+        return event
+    data = msgspec.msgpack.decode(event.data)
+    stamp = replace(stamp or decoded(plain_stamp(code, data)), sealed_by=key.tags)
+    sealed = encode_value(msgspec.json.decode(key.sealed(msgspec.json.encode(data))))
+    return replace(event, data=sealed, stamp=(event.stamp[:RELEASE_BYTES] or code.release) + encoded(stamp))
