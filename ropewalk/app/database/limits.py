@@ -197,6 +197,9 @@ QUERY_BARRIER_S: Final = 0.25
 QUERY_BARRIER_S_MAX: Final = 2.0
 """The longest wait for the other leaders of a query to take their snapshots, as on a slow network."""
 
+REPORTS_MAX: Final = 128
+"""Queries of one partition that use SQL or wait for it. Each has a thread. Further ones get status 503."""
+
 SQL_TIMEOUT_S: Final = 60.0
 """Running time of a SQL statement whose query has no time limit. Other statements of its node wait for it."""
 

@@ -101,6 +101,8 @@ class Slicer(Pacer):
     slices: TimeSlices
     may_pause: Callable[[], bool]
     check: Callable[[], None] = lambda: None
+    become_report: Callable[[], None] = lambda: None
+    """Call it on the loop before waiting for SQL. It raises NotAccepted if too many do."""
 
     def checkpoint(self) -> None:
         """Give way if the slice is over."""

@@ -47,6 +47,7 @@ from ropewalk.app.errors import AppUsageError, Refuse
 from ropewalk.app.state_machine.query_pacing import LongQuery, Slicer
 from ropewalk.app.state_machine.spanning_commands.query_view import MissingPartitions, PartitionState, QueryView
 from ropewalk.errors import Damaged, NotAccepted
+from ropewalk.host.suspendable import wait_on_loop
 from ropewalk.host.watchdog import time_left_s
 
 T = TypeVar("T")
@@ -175,7 +176,12 @@ def _process_in_turn(code: Registry, transaction: Transaction, *, is_outside: bo
         return
     if not isinstance(pacer, Slicer):
         pacer.fail(LongQuery("This query uses SQL, and needs a snapshot. Retry."))
+
+    async def become_report() -> None:
+        pacer.become_report()
+
     try:
+        wait_on_loop(become_report)
         process = code.sql_processes.get(purpose)
         with process.turn(LoopWaiting(is_virtual=pacer.slices.is_virtual)):
             yield process

@@ -116,7 +116,13 @@ class QueryBatch(DirectBatch, msgspec.Struct, kw_only=True):
         route = self.received[0].route
         rerouting = cast(QueryHandler, route.handler).rerouting(route.node)
         return ReadDispatch(
-            self.queries, self.level, self.terms.deadline_s, self._respond, self.owner.start_task, rerouting
+            self.queries,
+            self.level,
+            self.terms.deadline_s,
+            self._respond,
+            self.owner.start_task,
+            rerouting,
+            client_of=lambda number: self.received[number].responder.client,
         )
 
     def _responses(self, partition: PartitionHandle, outcomes: ReadOutcomes) -> list[DirectResponse]:

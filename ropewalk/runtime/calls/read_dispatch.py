@@ -17,6 +17,7 @@ from typing import Any
 import msgspec
 
 from ropewalk.errors import NotAccepted
+from ropewalk.net.disconnects import CALLER, ClientConnection
 from ropewalk.net.request_batcher import BATCH_BYTES_MAX, BATCH_REQUESTS_MAX
 from ropewalk.runtime.calls.placed_partition import PlacedPartition, level_at, remote_leader_of
 from ropewalk.runtime.calls.remote_partition import RemotePartition
@@ -54,6 +55,8 @@ class ReadDispatch(msgspec.Struct):
     has_rerouted: bool = False
     contexts: Sequence[Context] = ()
     """The context in which each query runs, if their callers are tasks of this process."""
+    client_of: Callable[[int], ClientConnection] | None = None
+    """Returns the connection of a query by its number, if it has one. A long query ends with that."""
     _tasks: "dict[int, asyncio.Task[None]]" = {}
     """The tasks that owe outcomes, by the number of their first query."""
     _ends_s: float = 0.0
@@ -95,6 +98,7 @@ class ReadDispatch(msgspec.Struct):
         outcomes: Sequence[ReadOutcome]
         try:
             if len(queries) == 1:
+                self._run_for(numbers[0])
                 outcomes = [await partition.read(queries[0], level=level, deadline_s=self.deadline_s)]
             elif isinstance(partition, (LocalPartition, PlacedPartition)):
                 contexts = self.contexts and [self.contexts[number] for number in numbers]
@@ -114,6 +118,7 @@ class ReadDispatch(msgspec.Struct):
         if number not in self._tasks:
             # An eager task, as above.
             await asyncio.sleep(0)
+        self._run_for(number)
         outcome: ReadOutcome
         try:
             if rest is None:
@@ -123,6 +128,10 @@ class ReadDispatch(msgspec.Struct):
         except Exception as error:  # noqa: BLE001 - it is the query's outcome
             outcome = error
         self._report(partition, [number], [outcome])
+
+    def _run_for(self, number: int) -> None:
+        if self.client_of is not None:
+            CALLER.set(self.client_of(number))
 
     def _report(self, partition: PartitionHandle, numbers: Sequence[int], outcomes: Sequence[ReadOutcome]) -> None:
         del self._tasks[numbers[0]]

@@ -77,6 +77,13 @@ READS = {
     "invalid page": lambda rows: rows.page(limit=0),
 }
 
+STATEMENTS = [
+    "SELECT due, count(*), round(avg(cents), 2) FROM Ticket WHERE tenant = ? GROUP BY 1 ORDER BY 1",
+    # These fail on the first row, of whichever tenant.
+    "SELECT max(CAST(secret || tenant AS BIGINT)), ? FROM Ticket",
+    "SELECT max(error(secret || tenant)), ? FROM Ticket",
+]
+
 
 def all_pages(rows):
     pages = [rows.page(limit=4)]
@@ -118,6 +125,10 @@ def desk():
     def page(tenant: str, after: str | None) -> tuple[list[int], str | None]:
         found = by_due.find(tenant).page(after=after, limit=1)
         return [each.id for each in found.items], found.next
+
+    @query
+    def report(tenant: str, statement: str) -> str:
+        return repr(app.sql(statement, tenant))
 
     @app.command
     def change(tenant: str, seed: str) -> None:
@@ -164,6 +175,8 @@ def calls_of(code, rng):
     for vector in [0, 0, 0], [1], *(vector_of(rng) for _ in range(5)):
         yield code.nearest, (vector, rng.choice([3, 100]))
     yield code.groups, ()
+    for statement in STATEMENTS:
+        yield code.report, (statement,)
     for cursor in forged_cursors(code):
         yield code.page, (cursor,)
 

@@ -6,12 +6,16 @@ import signal
 from contextlib import aclosing
 from dataclasses import dataclass
 from types import SimpleNamespace
+from urllib.parse import urlsplit
 
 import pytest
 
-from ropewalk import App, Refuse
+from ropewalk import App, Refuse, open_node
 from ropewalk.app import AppUsageError
+from ropewalk.app.database.limits import LONG_QUERIES_MAX
 from ropewalk.app.database.reports.client import SqlProcess, Waiting
+from ropewalk.errors import NotAccepted
+from ropewalk.http.server import serving
 from tests.app.reports.conftest import sql_on
 from tests.waiting import until
 
@@ -158,3 +162,65 @@ def test_a_live_query_runs_again_after_any_write_to_its_table(partitions):
     asyncio.run(main())
     with n.app.test(partitions=partitions):
         asyncio.run(watch())
+
+
+def slow_reports(partitions=1):
+    app = App("reports", partitions=partitions)
+    table, began = app.table(Note), []
+
+    @app.command
+    def fill() -> None:
+        for id_ in range(3_000):
+            table.put(Note(id_))
+
+    @app.query
+    def endless() -> None:
+        began.append(1)
+        app.sql(ENDLESS)
+
+    @app.query
+    def quick() -> int:
+        return app.sql("SELECT 1")[0][0]
+
+    @app.query
+    def long() -> int:
+        return sum(1 for _ in range(20) for _ in table.all())
+
+    return SimpleNamespace(**locals())
+
+
+@pytest.mark.parametrize("partitions", [1, 2])
+@pytest.mark.parametrize("header", [b"", b"Traceparent: 00-%b-%b-01\r\n" % (b"1" * 32, b"1" * 16)])
+def test_reports_end_with_their_callers(header, partitions):
+    async def main():
+        async with open_node(r.app.service(), "memory:") as node, serving(node, port=0) as url, r.app.connect(url):
+            await r.fill.call()
+            request = b"GET /queries/endless HTTP/1.1\r\nHost: localhost\r\nRopewalk-Deadline: 60\r\n%b\r\n" % header
+            writers = [(await asyncio.open_connection("127.0.0.1", urlsplit(url).port))[1] for _ in range(3)]
+            for each in writers:
+                each.write(request)
+            await until(lambda: len(r.began) >= 6)
+            for each in writers:
+                each.close()
+            # Each would run for a minute.
+            assert await r.quick.using(deadline_s=50).call() == 1
+
+    r = slow_reports(partitions)
+    asyncio.run(main())
+
+
+def test_waiting_reports_are_bounded_and_hold_up_no_other_query(monkeypatch):
+    async def main():
+        async with r.app.open("memory:"), asyncio.TaskGroup() as tasks:
+            await r.fill.call()
+            reports = [tasks.create_task(r.endless.using(deadline_s=60).call()) for _ in range(count)]
+            await until(lambda: len(r.began) >= 2 * count)
+            assert await r.long.using(deadline_s=50).call() == 60_000
+            with pytest.raises(NotAccepted, match="already wait for SQL"):
+                await r.quick.using(deadline_s=1).call()
+            for each in reports:
+                each.cancel()
+
+    r, count = slow_reports(), LONG_QUERIES_MAX + 2
+    monkeypatch.setattr("ropewalk.app.node.spanning_queries.long_queries.REPORTS_MAX", count)
+    asyncio.run(main())

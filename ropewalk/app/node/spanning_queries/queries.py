@@ -42,6 +42,7 @@ from ropewalk.app.database.rows.definitions import StoredTable
 from ropewalk.app.database.store.overlay import Readable
 from ropewalk.app.database.store.schema import TableSchema
 from ropewalk.app.node.spanning_queries.local_snapshots import LocalSnapshot, PinnedPresent
+from ropewalk.app.node.spanning_queries.long_queries import QueryPlaces, TooManyReports, while_caller_stays
 from ropewalk.app.node.spanning_queries.snapshot_requests import (
     IS_CURRENT,
     PIN,
@@ -107,9 +108,9 @@ class QueryCoordinator:
         self.home, self.handle_of = home, handle_of
         self._now_s = asyncio.get_running_loop().time
         self.slices = time_slices()
-        self.long_queries = asyncio.Semaphore(LONG_QUERIES_MAX)
+        self.long_queries = QueryPlaces(LONG_QUERIES_MAX)
         self.placement_of = lru_cache(_PLACEMENTS_CACHED)(self._placement_of)
-        self.threads = asyncio.Semaphore(REMOTE_QUERIES_MAX)
+        self.threads = QueryPlaces(REMOTE_QUERIES_MAX)
         self.turn, self.next_barrier_s, self.barriers = asyncio.Lock(), 0.0, 0
         self.last_barrier: tuple[int, float, _Snapshots] = 0, 0.0, _Snapshots()
         """Its number, when its snapshots expire, and those. The queries that began before it can share them."""
@@ -142,7 +143,8 @@ class QueryCoordinator:
         return replica.read_now(query), machine.queries.uncertain_ns
 
     async def _finish(self, query: bytes, level: ReadLevel, obstacle: _Obstacle, deadline_s: float) -> ReadAnswer:
-        answer, uncertain_ns = await self._answer(query, deadline_s, obstacle)
+        async with while_caller_stays():
+            answer, uncertain_ns = await self._answer(query, deadline_s, obstacle)
         if not uncertain_ns or level != STRONG:
             return answer
         return await self._when_certain(query, uncertain_ns, deadline_s)
@@ -198,14 +200,14 @@ class QueryCoordinator:
         """Answer a query that needs only this process's present state. The deadline doesn't limit its run."""
         # The replica has reached the query's level, but may have stopped since.
         until_readable = partial(self.home.reach, ANY_STALENESS, deadline_s=max(deadline_s, _RETRY_S))
-        async with self.long_queries:
+        async with self.long_queries.place() as become_report:
             await until_readable()
             losses = 0
             while True:
                 map_version = map_version_of(self.home)
                 try:
-                    return await self._read_in_slices(query)
-                except MissingPartitions:
+                    return await self._read_in_slices(query, become_report)
+                except (MissingPartitions, TooManyReports):
                     raise
                 except (NotAccepted, Damaged) as error:
                     loss, losses = error, losses + 1
@@ -217,12 +219,18 @@ class QueryCoordinator:
                     if losses >= _LOSSES_MAX:
                         raise loss
 
-    async def _read_in_slices(self, query: bytes) -> tuple[ReadAnswer, int]:
+    async def _read_in_slices(self, query: bytes, become_report: Callable[[], None]) -> tuple[ReadAnswer, int]:
         queries = machine_of(self.home).queries
         with closing(PinnedPresent(self.home, lambda number: replica_of(self.handle_of(number)))) as pinned:
 
             def run() -> bytes:
-                queries.next_pacer = Slicer(self.slices, pinned.may_pause, pinned.check, page_rows=_SLICED_PAGE_ROWS)
+                queries.next_pacer = Slicer(
+                    self.slices,
+                    pinned.may_pause,
+                    pinned.check,
+                    become_report=become_report,
+                    page_rows=_SLICED_PAGE_ROWS,
+                )
                 return queries.read_at(pinned.moment, query)
 
             try:
@@ -425,8 +433,9 @@ class _SpanningQuery:
         is_remote = any(isinstance(each, RemoteStore) for each in stores)
         if not is_remote and not self._is_long:
             return run(Probe(coordinator.slices.clock))
-        async with coordinator.threads if is_remote else coordinator.long_queries:
+        async with (coordinator.threads if is_remote else coordinator.long_queries).place() as become_report:
             slicer = self._slicer(stores)
+            slicer.become_report = become_report
             try:
                 return await run_suspendable(partial(run, slicer))
             except NotAccepted as error:
