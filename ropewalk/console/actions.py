@@ -44,7 +44,8 @@ from ropewalk.coordination.sagas.messages import Summary
 from ropewalk.coordination.workflows.client import cancel as cancel_run
 from ropewalk.coordination.workflows.client import discard_incidents, workflow
 from ropewalk.coordination.workflows.client import retry as retry_run
-from ropewalk.coordination.workflows.selections import RunSelection, change_runs
+from ropewalk.coordination.workflows.reruns import ADVICE_TO_ACCEPT
+from ropewalk.coordination.workflows.selections import RunSelection, change_runs, describe_rerun
 from ropewalk.coordination.workflows.state import State, What
 from ropewalk.core.callers import Caller
 from ropewalk.core.codec import checksum
@@ -60,11 +61,19 @@ from ropewalk.storage.ports.read_levels import ANY_STALENESS, AtLeast
 
 _LATEST: Final = 200
 _KEY_CHARS: Final = 64
+_TIME_DIGITS_MAX: Final = 19
 _ENDS_PAUSE: Final = "This ends the pause before the next attempt. The tries that were used stay counted."
 _RERUNS: Final = "This step and all later ones run again, with new keys. Earlier steps don't, and nothing is undone."
 _ACCEPTS_EFFECTS: Final = "Also repeat commands, children and steps with an undo, whose effects stay"
 
+_TICK_THE_BOX: Final = "If they may run again, tick the box."
+_HELD: Final = "The data is held, so no job or workflow runs until `ropewalk resume`."
+
 Fields = Mapping[str, str]
+
+
+class _NeedsAcceptance(Rejected):
+    """A refusal that the form's checkbox can lift."""
 
 
 class Doing(msgspec.Struct, frozen=True):
@@ -139,8 +148,22 @@ async def _retry_workflow(doing: Doing) -> str:
 async def _rerun_workflow(doing: Doing) -> str:
     run, step, accept = doing.fields["run"], doing.fields["from_step"], "accept" in doing.fields
     node = _service(doing)
-    await retry_run(node, run, who=doing.who, why=doing.why, caller=doing.terms, accept=accept, from_step=step)
-    return f"Workflow {run} was retried from {step}."
+    try:
+        await retry_run(
+            node, run, who=doing.who, why=doing.why, caller=doing.terms, accept=accept, from_step=step,
+            if_changed_ns=_time_in(doing.fields, "changed_ns"),
+        )  # fmt: skip
+    except Problem as problem:
+        detail = f"Workflow {run} was not retried from {step}. {problem}".replace(ADVICE_TO_ACCEPT, _TICK_THE_BOX)
+        raise (_NeedsAcceptance if problem.name == "has_effects" else Rejected)(detail) from problem
+    return f"Workflow {run} was retried{describe_rerun(step, accept=accept)}."
+
+
+def _time_in(fields: Fields, name: str) -> int:
+    """Return the time in a field, or 0 if the form has no such field."""
+    if not (text := fields.get(name, "0")).isascii() or not text.isdigit() or len(text) > _TIME_DIGITS_MAX:
+        raise Rejected("This form is damaged. Open it again.")
+    return int(text)
 
 
 async def _cancel_workflow(doing: Doing) -> str:
@@ -169,19 +192,24 @@ async def _change_runs(what: What, state: State, doing: Doing, *, retrying: bool
             from_step=doing.fields.get("from_step"), accept="accept" in doing.fields,
         )  # fmt: skip
         try:
-            page = await change_runs(_service(doing), what, selection, doing.terms)
+            page = await change_runs(
+                _service(doing), what, selection, doing.terms, seen_ns=_time_in(doing.fields, "seen_ns")
+            )
         except NotAccepted as error:
             if count:
                 raise OutcomeUnknown(f"Only {count} were {what}. {sentence(error)}") from error
             raise
         count, after = count + page.count, page.next
         unchanged |= page.unchanged
-    example = next((f" {id_}: {reason}" for id_, reason in unchanged.items()), "")
+    unaccepted = {id_: reason for id_, reason in unchanged.items() if reason.endswith(ADVICE_TO_ACCEPT)}
+    example = next((f" {id_}: {reason}" for id_, reason in (unaccepted or unchanged).items()), "")
+    example = example.replace(ADVICE_TO_ACCEPT, _TICK_THE_BOX)
     if not count:
-        kind = "retrying" if retrying else state
-        raise Rejected(f"No {kind} run of {name} can be {what}{f' at the step {step}' if step else ''}.{example}")
+        kind, error = "retrying" if retrying else state, _NeedsAcceptance if unaccepted else Rejected
+        raise error(f"No {kind} run of {name} can be {what}{f' at the step {step}' if step else ''}.{example}")
+    start = describe_rerun(doing.fields.get("from_step"), accept="accept" in doing.fields)
     rest = f" {pluralize(len(unchanged), 'other')} could not be {what}.{example}" if unchanged else ""
-    return f"{what.capitalize()} {pluralize(count, 'run')} of {name}.{rest}"
+    return f"{what.capitalize()} {pluralize(count, 'run')} of {name}{start}.{rest}"
 
 
 async def _retry_job(doing: Doing) -> str:
@@ -320,8 +348,18 @@ async def _stuck_runs_question(what: What, desk: Desk, fields: Fields) -> str:
             continue
         if count := group.by_step.get(step, 0) if step else group.count:
             runs = f"{'at least ' * group.has_more}{pluralize(count, 'stuck run')} of {workflow}"
-            return f"{'Cancel' if what is What.CANCELLED else 'Retry'} {runs}{f' at {step}' if step else ''}?"
+            place = f" at {step}" if step else describe_rerun(fields.get("from_step"), accept=False)
+            return f"{'Cancel' if what is What.CANCELLED else 'Retry'} {runs}{place}?"
     return ""
+
+
+async def _failed_jobs_question(desk: Desk, fields: Fields) -> str:
+    desk.sources.reads.forget()
+    queues = (
+        await desk.sources.list_queues(fields["service"], now_ns()) if fields["service"] in desk.sources.jobs else []
+    )
+    count = sum(each.failed for each in queues if each.name == fields["name"])
+    return f"Retry {pluralize(count, 'failed job')} of {fields['name']}?" if count else ""
 
 
 ACTS: Final[Mapping[str, Act]] = {
@@ -336,13 +374,14 @@ ACTS: Final[Mapping[str, Act]] = {
         "Retry", ("service", "run"), _job_page, _retry_workflow, "{run}",
     ),
     "rerun-workflow": Act(
-        "Retry workflow {run} from {from_step}?", _RERUNS, "Retry", ("service", "run", "from_step"), _job_page,
-        _rerun_workflow, "{run}", names_rivals=False, acceptance=_ACCEPTS_EFFECTS,
+        "Retry workflow {run} from {from_step}?", _RERUNS, "Retry", ("service", "run", "from_step", "changed_ns"),
+        _job_page, _rerun_workflow, "{run}", names_rivals=False, acceptance=_ACCEPTS_EFFECTS,
     ),
     "rerun-runs": Act(
         "Retry all stuck runs of {workflow} from {from_step}?", _RERUNS, "Retry all",
-        ("service", "workflow", "from_step"), _workflow_page, partial(_change_runs, What.RETRIED, State.STUCK),
-        "runs of {workflow}", names_rivals=False, acceptance=_ACCEPTS_EFFECTS,
+        ("service", "workflow", "from_step", "seen_ns"), _workflow_page,
+        partial(_change_runs, What.RETRIED, State.STUCK), "runs of {workflow}", names_rivals=False,
+        precise_question=partial(_stuck_runs_question, What.RETRIED), acceptance=_ACCEPTS_EFFECTS,
     ),
     "cancel-workflow": Act(
         "Cancel workflow {run}?",
@@ -381,6 +420,7 @@ ACTS: Final[Mapping[str, Act]] = {
     "retry-queue": Act(
         "Retry all failed jobs of {name}?", "Each gets all its tries again, with the same key.",
         "Retry all", ("service", "name"), _job_page, _retry_queue, "queue {name}",
+        precise_question=_failed_jobs_question,
     ),
     "retry-job-now": Act(
         "Retry job {job} now?", _ENDS_PAUSE, "Retry now", ("service", "job"), _job_page, _retry_job_now, "{job}",
@@ -456,7 +496,8 @@ async def show(desk: Desk, asked: Asked) -> Shown:
     what = asked.one("action")
     if what == "remove":
         return _remove_form(asked)
-    act, fields = _act(desk, what, asked.query)
+    # The form counts the runs that are stuck now, and changes no others.
+    act, fields = _act(desk, what, {**asked.query, "seen_ns": str(now_ns())})
     visitor = asked.entered.visitor
     if visitor is None:
         return _told(act.question.format(**fields), NOT_SIGNED_IN.detail, link("sign-in"), "Sign in")
@@ -465,7 +506,9 @@ async def show(desk: Desk, asked: Asked) -> Shown:
     return await _form(desk, asked, what, act, fields)
 
 
-async def _form(desk: Desk, asked: Asked, what: str, act: Act, fields: Fields, notice: Child = None) -> Shown:
+async def _form(
+    desk: Desk, asked: Asked, what: str, act: Act, fields: Fields, notice: Child = None, why: str = ""
+) -> Shown:
     if act.precise_question is not None and (question := await act.precise_question(desk, fields)):
         act, fields = (
             msgspec.structs.replace(act, question="{question}"),
@@ -475,7 +518,7 @@ async def _form(desk: Desk, asked: Asked, what: str, act: Act, fields: Fields, n
     if act.acceptance:
         checkbox = el("input", type="checkbox", name="accept", value="yes")
         notice = [notice, el("label", checkbox, f" {act.acceptance}")]
-    return confirmation(act, fields, to=link("act", what), who=who, inputs=notice)
+    return confirmation(act, fields, to=link("act", what), who=who, inputs=notice, why=why)
 
 
 def confirmation(act: Act, fields: Fields, *, to: str, who: str, inputs: Child = None, why: str = "") -> Shown:
@@ -514,19 +557,33 @@ def confirmation(act: Act, fields: Fields, *, to: str, who: str, inputs: Child =
 
 
 async def do(desk: Desk, asked: Asked, form: Fields) -> str | Shown:
-    """Perform an action, and return the URL of the page that shows its result. Without a reason, return its form.
+    """Perform an action, and return the URL of the page that shows its result.
 
+    Return its form again if that lacks the reason, or an acceptance that the action needs.
     Raises Problem if it is refused before anything is recorded, as when the user lacks permission.
     """
     what = asked.one("action")
     act, fields = _act(desk, what, form)
+    refusal, status = "", HTTPStatus.CONFLICT
+
+    async def noting(doing: Doing) -> str:
+        nonlocal refusal
+        try:
+            return await act.do(doing)
+        except _NeedsAcceptance as error:
+            refusal = masked_text(str(error))
+            raise
+
     try:
-        return await perform(desk, asked, form, what, act, fields)
+        address = await perform(desk, asked, form, what, msgspec.structs.replace(act, do=noting), fields)
+        if not refusal:
+            return address
     except Problem as problem:
         if problem.name != "bad_why":
             raise
-        page = await _form(desk, asked, what, act, fields, refusal_notice(str(problem)))
-        return msgspec.structs.replace(page, status=problem.status)
+        refusal, status = str(problem), HTTPStatus(problem.status)
+    page = await _form(desk, asked, what, act, fields, refusal_notice(refusal), form.get("why", ""))
+    return msgspec.structs.replace(page, status=status)
 
 
 async def perform(desk: Desk, asked: Asked, form: Fields, what: str, act: Act, fields: Fields) -> str:
@@ -562,7 +619,9 @@ async def perform(desk: Desk, asked: Asked, form: Fields, what: str, act: Act, f
 async def _done(act: Act, doing: Doing, action: Action) -> tuple[str, bool]:
     """Run an action. Return its result as a sentence, and True if it failed or its outcome is unknown."""
     try:
-        return await act.do(doing), False
+        result = await act.do(doing)
+        is_held = doing.desk.cluster.hold.is_held and act.page in (_job_page, _workflow_page)
+        return f"{result} {_HELD}" if is_held else result, False
     except OutcomeUnknown as error:
         return f"{MAY_HAVE_BEEN_DONE} {sentence(error)} Look before you repeat it.", True
     except NotAccepted as error:

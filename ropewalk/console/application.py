@@ -320,6 +320,7 @@ class Console:
                 for each, _ in PLACES
                 if self._pages[each] is _without_app or not permissions.may_open(caller, each)
             },
+            next((f"{each.problem} {each.reason} {each.action}" for each in self._desk.cluster.hold.findings()), ""),
         )
 
     async def _live(self, _: object, request: Request) -> Response:
@@ -403,7 +404,9 @@ async def _reconnecting_soon(stream: AsyncIterator[bytes]) -> AsyncIterator[byte
 
 def _error_page(error: RopewalkError, around: Around) -> Response:
     known = problem_response(error)
-    title = {401: "Sign in", 404: "Not here"}.get(known.status_code, HTTPStatus(known.status_code).phrase)
+    title = {401: "Sign in", 404: "Not here", 410: "This link is no longer valid"}.get(
+        known.status_code, HTTPStatus(known.status_code).phrase
+    )
     if isinstance(error, Problem) and error.name == "may_not":
         title = "Your role does not allow this"
     body = joined([heading(title, lead=with_code(str(error))), el("p", el("a", "Back to the overview", href=ROOT))])

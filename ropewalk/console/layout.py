@@ -10,7 +10,7 @@ from typing import Final
 import msgspec
 
 from ropewalk.console.charts import LOGO
-from ropewalk.console.markup import ROOT, Child, Markup, el, joined, link
+from ropewalk.console.markup import ROOT, Child, Markup, el, joined, link, with_code
 from ropewalk.console.messages import Role, Visitor
 from ropewalk.core.codec import checksum
 
@@ -33,6 +33,9 @@ PLACES: Final[Sequence[tuple[str, str]]] = (
     ("traces", "Traces"),
     ("nodes", "Nodes"),
 )
+
+_OF_WORK: Final = ("jobs", "timers", "sagas")
+"""The places whose work waits while the data is held."""
 
 
 class Section(msgspec.Struct, frozen=True):
@@ -78,11 +81,13 @@ class Around(msgspec.Struct, frozen=True):
     has_failed: bool = False
     time: str = ""
     unused: frozenset[str] = frozenset()
+    hold: str = ""
+    """Why no background work runs, if the data is held."""
 
 
 def framed(shown: Shown, around: Around) -> bytes:
     """Render a page inside the shared layout, as a complete HTML document."""
-    told = el("p", around.message, class_=f"told{' failed' if around.has_failed else ''}", role="status")
+    told = el("p", with_code(around.message), class_=f"told{' failed' if around.has_failed else ''}", role="status")
     body = el(
         "body",
         el("a", "Skip to content", class_="skip", href="#main"),
@@ -93,6 +98,9 @@ def framed(shown: Shown, around: Around) -> bytes:
             el(
                 "main",
                 told if around.message else None,
+                el("p", with_code(around.hold), class_="told failed")
+                if shown.place in _OF_WORK and around.hold
+                else None,
                 _columns(shown.sections),
                 id="main",
                 tabindex="-1",
@@ -143,19 +151,32 @@ def heading(title: Child, *more: Child, lead: Child = None, level: int = 1) -> M
 
 
 def table(
-    titles: Sequence[Child], rows: Sequence[Sequence[Child]], *, caption: str, numbers: Sequence[int] = ()
+    titles: Sequence[Child],
+    rows: Sequence[Sequence[Child]],
+    *,
+    caption: str,
+    numbers: Sequence[int] = (),
+    stacks: bool = False,
 ) -> Markup:
-    """Return a horizontally scrollable table. `numbers` are the indexes of the right-aligned columns."""
+    """Return a horizontally scrollable table. `numbers` are the indexes of the right-aligned columns.
+
+    On a narrow screen, a table that `stacks` shows each row's cells below each other, with their titles.
+    """
+
+    def cell(place: int, content: Child) -> Markup:
+        return el(
+            "td", content, class_="n" if place in numbers else None, data_title=str(titles[place]) if stacks else None
+        )
+
     head = [
         el("th", each, scope="col", class_="n" if place in numbers else None) for place, each in enumerate(titles)
     ]
-    body = [
-        el("tr", [el("td", cell, class_="n" if place in numbers else None) for place, cell in enumerate(row)])
-        for row in rows
-    ]
+    body = [el("tr", [cell(*each) for each in enumerate(row)]) for row in rows]
     inside = el("table", el("caption", caption, class_="unseen"), el("thead", el("tr", head)), el("tbody", body))
     # A part that scrolls must be reachable by keyboard.
-    return el("div", inside, class_="table", role="region", aria_label=caption, tabindex="0")
+    return el(
+        "div", inside, class_="table stacks" if stacks else "table", role="region", aria_label=caption, tabindex="0"
+    )
 
 
 def _header(shown: Shown, around: Around) -> Markup:

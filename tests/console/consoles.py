@@ -56,13 +56,13 @@ class Opened(NamedTuple):
 
 
 @asynccontextmanager
-async def consoled(*services: Service, engine: Engine | None = None) -> AsyncIterator[Opened]:
+async def consoled(*services: Service, engine: Engine | None = None, **options: Any) -> AsyncIterator[Opened]:
     """Run services on a node with a console."""
     engine = engine or MemoryEngine()
     async with AsyncExitStack() as stack:
         nodes = await stack.enter_async_context(open_nodes(services, engine, check=False))
         console = await stack.enter_async_context(console_on(nodes, engine))
-        url = await stack.enter_async_context(serving(nodes, port=0, more=console.operations()))
+        url = await stack.enter_async_context(serving(nodes, port=0, more=console.operations(), **options))
         http = await stack.enter_async_context(httpx.AsyncClient(base_url=url, timeout=60.0))
         yield Opened(url, nodes, console, http)
 

@@ -30,7 +30,7 @@ def test_a_change_comes_as_the_part_that_it_is_in() -> None:
         async with console.http.stream("GET", "/console/live?of=/console") as stream:
             heard = events(stream)
             first = {data["id"] async for name, data in until(heard, "time") if name == "part"}
-            assert first == {"now", "rates", "services", "happened"}
+            assert first == {"now", "refused", "rates", "services", "happened"}
             await stick(console.http)
             async for name, data in heard:
                 if name == "part" and "Saga t1 is stuck" in data["html"]:

@@ -86,7 +86,8 @@ document.addEventListener("click", async (event) => {
   if (!form) { location.href = link.href; return }
   dialog.replaceChildren(document.importNode(form, true))
   dialog.showModal()
-  const first = dialog.querySelector("input:not([type=hidden])")
+  // Never a checkbox, which the first space of a typed reason would tick.
+  const first = dialog.querySelector("input:not([type=hidden], [type=checkbox], [type=radio])")
   if (first) first.focus()
 })
 dialog?.addEventListener("click", (event) => {

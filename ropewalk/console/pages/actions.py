@@ -6,7 +6,7 @@ Checked by: tests/console/test_pages.py, test_browser.py
 from ropewalk.console.formatting import DASH, clock
 from ropewalk.console.layout import Section, Shown, heading, table
 from ropewalk.console.limits import ROWS_PAGE
-from ropewalk.console.markup import el, joined, link
+from ropewalk.console.markup import Child, el, joined, link, with_code
 from ropewalk.console.messages import Action, ListActions
 from ropewalk.console.pages.request import Asked, Desk, more
 
@@ -15,11 +15,17 @@ async def show(desk: Desk, asked: Asked) -> Shown:
     """Return a page of actions, the newest first."""
     after = asked.number("after")
     actions: list[Action] = await desk.read_own(ListActions(after, ROWS_PAGE), list[Action]) or []
+
+    def what(action: Action) -> Child:
+        text = with_code(action.result or f"{action.what} {action.subject}")
+        may_follow = action.link and desk.permissions.may_follow(asked.entered.caller, action.link)
+        return el("a", text, href=action.link) if may_follow else text
+
     rows = [
         (
             clock(each.time_ns),
             each.who,
-            el("a", each.result or f"{each.what} {each.subject}", href=each.link) if each.link else each.result,
+            what(each),
             each.why or DASH,
             el("span", each.outcome, class_="state warn") if each.has_failed else each.outcome,
         )

@@ -6,7 +6,8 @@ Checked by: tests/console/test_failed_work.py
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from ropewalk.console.markup import Markup
+from ropewalk.console.layout import Section
+from ropewalk.console.markup import Markup, joined
 from ropewalk.coordination.jobs.messages import JobView
 
 
@@ -24,6 +25,7 @@ class Failures(NamedTuple):
     steps: Sequence[str] = ()
     has_undo: bool = False
     has_own_error: bool = False
+    run: str = ""
 
 
 class ErrorSites(NamedTuple):
@@ -31,3 +33,10 @@ class ErrorSites(NamedTuple):
 
     links: Sequence[str]
     body: Markup
+
+    def placed_in(self, sections: Sequence[Section], *, is_failing: bool) -> list[Section]:
+        """Return a page's sections with these lines: after its head while the work fails, and else at its end."""
+        # A live update can't move a section, so both places exist.
+        present, past = (self.body, joined([])) if is_failing else (joined([]), self.body)
+        head, *rest = sections
+        return [head, Section("errors", present, "whole"), *rest, Section("past-errors", past, "whole")]

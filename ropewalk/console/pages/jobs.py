@@ -55,7 +55,7 @@ async def show(desk: Desk, asked: Asked) -> Shown:
     now_ns = (await desk.watch.look()).time_ns
     queues = await desk.sources.list_queues(service, now_ns)
     if asked.get("run"):
-        stranded = [q.name for q in queues if _is_stranded(q, now_ns)]
+        stranded = [q.name for q in queues if _is_stranded(desk, q, now_ns)]
         return await show_run(desk, service, asked.get("run"), now_ns, stranded, asked.number("number"))
     return await (_one if asked.get("id") else _list)(desk, asked, service, queues, now_ns)
 
@@ -95,7 +95,7 @@ async def _list(desk: Desk, asked: Asked, service: str, queues: Sequence[QueueVi
     sections = [
         Section("head", heading("Jobs and workflows", lead=joined(others) if len(others) > 1 else None), "whole"),
         Section("incidents", incidents_markup, "whole"),
-        Section("queues", _queues(service, queues, stuck, retrying, now_ns), "whole"),
+        Section("queues", _queues(desk, service, queues, stuck, retrying, now_ns), "whole"),
         *([Section("schedules", await _schedules(desk, service, schedules, now_ns), "whole")] if schedules else []),
         Section("filters", joined([el("h2", "Runs, newest first"), form]), "whole"),
         Section("jobs", joined(listed), "whole"),
@@ -155,15 +155,21 @@ def _enqueued_ns(row: JobSummary | Listed) -> int:
     return row.began_ns if isinstance(row, Listed) else row.enqueued_ns
 
 
-def _is_stranded(queue: QueueView, now_ns: int) -> bool:
-    if queue.oldest_ns is None:
+def _is_stranded(desk: Desk, queue: QueueView, now_ns: int) -> bool:
+    # Held data gives its jobs to no worker, and the page's frame says so.
+    if queue.oldest_ns is None or desk.cluster.hold.is_held:
         return False
     waited_s = (now_ns - queue.oldest_ns) // 10**9
     return is_unserved(queue.name, workers=queue.workers, running=queue.running, waited_s=waited_s)
 
 
 def _queues(
-    service: str, queues: Sequence[QueueView], stuck: Mapping[str, int], retrying: Mapping[str, int], now_ns: int
+    desk: Desk,
+    service: str,
+    queues: Sequence[QueueView],
+    stuck: Mapping[str, int],
+    retrying: Mapping[str, int],
+    now_ns: int,
 ) -> Markup:
     def row(queue: QueueView) -> Sequence[Child]:
         about = {"service": service, "name": queue.name}
@@ -179,7 +185,9 @@ def _queues(
                     el("a", queue.name, href=link("jobs", service=service, queue=queue.name)),
                     " ",
                     el("span", "paused", class_="state") if queue.is_paused else None,
-                    el("span", "nobody can run it", class_="state bad") if _is_stranded(queue, now_ns) else None,
+                    el("span", "nobody can run it", class_="state bad")
+                    if _is_stranded(desk, queue, now_ns)
+                    else None,
                     el("small", f" partition {queue.partition}") if queue.partition else None,
                 ]
             ),
@@ -298,7 +306,7 @@ async def _one(desk: Desk, asked: Asked, service: str, queues: Sequence[QueueVie
     job, private = replace(job_details(view), per=""), desk.sources.private[service]
     due = joined([" · due ", clock(job.due_ns, now_ns)]) if job.due_ns else None
     is_stranded = job.state is JobState.WAITING and any(
-        q.name == job.queue and _is_stranded(q, now_ns) for q in queues
+        q.name == job.queue and _is_stranded(desk, q, now_ns) for q in queues
     )
     errors = [each.error for each in job.attempts if each.error and each.outcome is not AttemptOutcome.REJECTED]
     sites = await desk.error_sites(service, Failures(job.enqueued_ns, errors, [view]))
@@ -322,7 +330,7 @@ async def _one(desk: Desk, asked: Asked, service: str, queues: Sequence[QueueVie
         Section("input", joined(data), "side"),
     ]
     is_failing = job.state is JobState.FAILED or not job.state.has_ended
-    sections.insert(1 if is_failing else len(sections), Section("errors", sites.body, "whole"))
+    sections = sites.placed_in(sections, is_failing=is_failing)
     return Shown(f"Job {masked_text(job.id)}", masked_data(job, private), sections, "jobs")
 
 

@@ -10,7 +10,7 @@ import msgspec
 from ropewalk.console.cluster import BEHIND_RECORDS, NodeNote, Picture, in_the_way, listed
 from ropewalk.console.formatting import DASH, lasting, number, pluralize, size
 from ropewalk.console.layout import Section, Shown, heading, table
-from ropewalk.console.markup import Child, Markup, el, joined
+from ropewalk.console.markup import Child, Markup, el, joined, with_code
 from ropewalk.console.masking import masked_text
 from ropewalk.console.pages.request import Asked, Desk, asks
 from ropewalk.console.replica_map import replica_map
@@ -56,7 +56,7 @@ async def show(desk: Desk, _: Asked) -> Shown:
     lead = (
         f"This page comes from {picture.asked}." if len(views) > 1 else "This node is alone. `--nodes 3` runs three."
     )
-    body = joined([heading("Nodes", lead=lead), table(titles, rows, caption="Nodes", numbers=(2, 3, 4))])
+    body = joined([heading("Nodes", lead=with_code(lead)), table(titles, rows, caption="Nodes", numbers=(2, 3, 4))])
     sections = [Section("nodes", body, "whole")]
     if picture.is_spread:
         sections.append(Section("replicas", replica_map(picture), "whole"))
@@ -106,7 +106,7 @@ def _state(view: NodeView) -> Markup:
     if view.is_emptied:
         text = f"emptying: {pluralize(view.copies, 'replica')} left" if view.copies else "empty"
     state = el("span", text, class_="state")
-    return joined([state, *(el("small", masked_text(warning)) for warning in view.warnings)])
+    return joined([state, *(el("small", with_code(masked_text(warning))) for warning in view.warnings)])
 
 
 def _may_stop(view: NodeView, node: NodeNote) -> str:

@@ -4,6 +4,7 @@ Checked by: tests/console/test_pages.py, test_browser.py
 """
 
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -21,6 +22,9 @@ from ropewalk.console.messages import Action, Change, ListActions, ListChanges
 from ropewalk.console.pages.extension import extensions_of
 from ropewalk.console.pages.request import Asked, Desk, ask_link
 from ropewalk.console.pages.systems import panels_of
+from ropewalk.coordination.jobs.messages import JobPage, JobState, ListJobs
+from ropewalk.coordination.jobs.owners import WORKFLOW_QUEUES, owner_of
+from ropewalk.errors import RopewalkError
 from ropewalk.runtime.service.panels import Panel
 
 _WINDOW_NS: Final = SLOT_S * SLOTS * 10**9
@@ -70,6 +74,7 @@ async def show(desk: Desk, asked: Asked) -> Shown:
     may_follow = partial(desk.permissions.may_follow, asked.entered.caller)
     sections = [
         Section("now", _needs(title, data, picture, found, may_follow)),
+        Section("refused", await _refused_jobs(desk, asked)),
         *(each for part in parts for each in part.sections),
         Section("services", _services(picture)),
         *(side[::-1] if parts else side),
@@ -77,6 +82,28 @@ async def show(desk: Desk, asked: Asked) -> Shown:
     if panels:
         sections.append(Section("systems", _systems(panels), "whole"))
     return Shown(f"{total} need{'s' if total == 1 else ''} you" if total else "All well", data, sections)
+
+
+async def _refused_jobs(desk: Desk, asked: Asked) -> Markup:
+    """Return a count of each service's refused jobs. A refusal is a result, so it is no alert."""
+    lines = []
+    for service in desk.sources.jobs if desk.permissions.may_open(asked.entered.caller, "jobs") else ():
+        with suppress(RopewalkError):
+            query = ListJobs(state=JobState.REJECTED, limit=ROWS_PAGE)
+            page: JobPage = await desk.sources.ask_jobs(service, query, JobPage)
+            # A workflow or a saga handles the refusal of its step.
+            own = [
+                each
+                for each in page.items
+                if not (each.id.startswith(WORKFLOW_QUEUES) or owner_of(each.id, each.queue))
+            ]
+            if own:
+                count = f"{'At least ' * (page.next is not None)}{pluralize(len(own), 'job')}"
+                listed = link("jobs", service=service, state="rejected")
+                lines.append(
+                    el("p", el("a", f"{count} of {service} ended with a refusal", href=listed), class_="lead")
+                )
+    return joined(lines)
 
 
 def _got_stuck(facts: Facts) -> Iterator[Change]:

@@ -79,7 +79,7 @@ async def show_run(
         Section("input", joined(data), "side"),
     ]
     is_failing = run.state not in _ENDED or view.failed_step
-    sections.insert(1 if is_failing else len(sections), Section("errors", sites.body, "whole"))
+    sections = sites.placed_in(sections, is_failing=bool(is_failing))
     shown = {
         "summary": run,
         "input": view.input,
@@ -105,6 +105,7 @@ def _failures(view: View, steps: Sequence[TimedStep], jobs: Mapping[str, JobView
         [function_of(each.name) for each in failed if not each.job],
         has_undo=bool(run.why and run.stuck) or any(each.what is What.UNDO_FAILED for each in view.journal),
         has_own_error=bool(run.stuck and not view.failed_step),
+        run=run.id,
     )
 
 
@@ -234,7 +235,7 @@ def _timeline(
         label = f"begins after {_duration(step.began_ns - first_ns)}"
         took = _duration((step.ended_ns or last_ns) - step.began_ns)
         return (
-            joined([masked_text(step.name), _doer(service, step), _reruns(service, view, step)]),
+            joined([masked_text(step.name), _doer(service, step), _reruns(service, view, step, steps)]),
             joined(
                 [
                     el("span", step.state, class_="state bad" if step.state in _BAD else "state"),
@@ -252,7 +253,7 @@ def _timeline(
         "Blue is work or a result, red a failure, and grey is waiting. ≈ counts from the preceding journal entry."
     )
     omitted = f" The oldest {pluralize(view.earlier, 'entry is', 'entries are')} left out." if view.earlier else ""
-    listed = el("div", table(titles, [*map(row, steps)], caption="Steps", numbers=(3,)), class_="spans")
+    listed = el("div", table(titles, [*map(row, steps)], caption="Steps", numbers=(3,), stacks=True), class_="spans")
     return joined([el("h2", "Steps"), listed, el("p", legend, omitted, class_="quiet")])
 
 
@@ -263,7 +264,7 @@ def _doer(service: str, step: TimedStep) -> Markup | None:
     return el("small", "child ", run_link(service, step.child)) if step.child else None
 
 
-def _reruns(service: str, view: View, step: TimedStep) -> Markup | None:
+def _reruns(service: str, view: View, step: TimedStep, steps: Sequence[TimedStep]) -> Markup | None:
     """Return the links that retry a run, and all stuck ones of its workflow, from a step."""
     run = view.summary
     is_stuck = run.state is State.STUCK and not run.why
@@ -272,10 +273,19 @@ def _reruns(service: str, view: View, step: TimedStep) -> Markup | None:
     # A link would show a name that is masked.
     if not is_possible or step.state in (What.DISCARDED, What.SIGNALLED) or masked_text(step.name) != step.name:
         return None
-    address = link("act", "rerun-workflow", service=service, run=run.id, from_step=step.name)
+    if step.state == What.ANSWERED and step.is_estimated:
+        # It came early, and no wait has begun.
+        return None
+    address = link(
+        "act", "rerun-workflow", service=service, run=run.id, from_step=step.name, changed_ns=run.changed_ns
+    )
     links: list[Child] = [el("a", "Retry from here…", href=address, data_ask=True)]
     if is_stuck:
-        address = link("act", "rerun-runs", service=service, workflow=run.workflow, from_step=function_of(step.name))
+        # A function's name means its first step, which may have another key in each run.
+        function = function_of(step.name)
+        first = next(each for each in steps if function_of(each.name) == function and each.state != What.DISCARDED)
+        start = function if first is step and not view.earlier else step.name
+        address = link("act", "rerun-runs", service=service, workflow=run.workflow, from_step=start)
         links += [" · ", el("a", "all stuck runs…", href=address, data_ask=True)]
     return el("small", links)
 

@@ -60,6 +60,7 @@ from ropewalk.coordination.workflows.messages import (
     Parked,
     Refused,
     decode_activation,
+    failed_times,
     job_id,
     marked_step,
     queue_name,
@@ -799,7 +800,7 @@ class _Run:
         STEP.set(self._step_for(ask, undoes=undoes))
         RECEIPTS.set(receipts := Receipts(self._replay.receipts.get((ask.name, undoes), b"")))
         before = self._replay.failures.get((ask.name, undoes), _NO_FAILURES)
-        failure = f"Failed {before.attempts} times: {before.why}" if before.attempts else ""
+        failure = failed_times(before.attempts, before.why) if before.attempts else ""
         # The log's time may have been set back, or this activation was enqueued before the failure.
         passed_s = (self._activation.time_ns - before.time_ns) / 1e9
         if attempts := before.attempts:
@@ -870,7 +871,7 @@ class _Run:
                 finally:
                     del self._calling[ask.name]
                     meter.time(perf_counter() - began_s)
-            failure = f"Failed {tried} times: {why}"
+            failure = failed_times(tried, why)
             sticks = self._workflow.sticks and not undoes and (may_begin() or self._replay.misfit)
             if is_last and not sticks:
                 ask.is_doubtful = not undoes

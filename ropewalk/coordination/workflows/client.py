@@ -223,6 +223,7 @@ async def retry(
     caller: CallOptions = ANYBODY,
     accept: bool = False,
     from_step: str | None = None,
+    if_changed_ns: int = 0,
 ) -> Summary:
     """Continue a run with the current code: a stuck one, or one that a failed step has ended with nothing undone.
 
@@ -230,10 +231,12 @@ async def retry(
     For a run with a retrying step, this ends the pause.
 
     With `from_step`, a stuck or completed run discards that step and all later ones, and runs them with new keys. If
-    one of them may have had an effect, that needs `accept`.
+    one of them may have had an effect, that needs `accept`. With `if_changed_ns`, it is refused unless the run's
+    `changed_ns` is still that.
     """
     if from_step is not None:
-        reply = await submit_rerun(_RUNS.companion(node), Rerun(id_, from_step, who, why, accept), caller)
+        command = Rerun(id_, from_step, who, why, accept, if_changed_ns=if_changed_ns)
+        reply = await submit_rerun(_RUNS.companion(node), command, caller)
         return cast(Summary, not_refused(reply, caller.request_id, conflicts=_RUNS.conflicts))
     return await _RUNS.call(node, Operate(id_, What.RETRIED, who, why, accepts=accept or msgspec.UNSET), caller)
 

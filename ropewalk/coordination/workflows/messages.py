@@ -68,6 +68,11 @@ def unmarked_step(name: str) -> str:
     return name.partition("/")[2] if name.startswith("#r") else name
 
 
+def failed_times(count: int, error: str) -> str:
+    """Return the reason of a step or an undo that has used up its tries."""
+    return f"Failed {'once' if count == 1 else f'{count} times'}: {error}"
+
+
 def function_of(step: str) -> str:
     """Return a step's name without its key or number."""
     return step.partition("/")[0].partition("#")[0]
@@ -151,6 +156,7 @@ class Rerun(msgspec.Struct, frozen=True, tag="workflow_rerun", omit_defaults=Tru
     """Retry a run from a `step`, or from the first step of the function with that name: see `reruns`.
 
     Unless it `accepts` that, no step that may have had an effect is discarded. For `if_state`, see `Operate`.
+    With `if_changed_ns`, a run whose last entry has another time is left alone.
     """
 
     id: str
@@ -159,6 +165,7 @@ class Rerun(msgspec.Struct, frozen=True, tag="workflow_rerun", omit_defaults=Tru
     why: str = ""
     accepts: bool = False
     if_state: State | None = None
+    if_changed_ns: int = 0
 
 
 class DiscardIncidents(msgspec.Struct, frozen=True, tag="workflow_discard_incidents", gc=False):
@@ -605,7 +612,7 @@ class JournalPage(msgspec.Struct, frozen=True, gc=False):
 
 Reason = Literal[
     "unknown", "bad_id", "bad_input", "bad_words", "id_used", "full", "ended", "answered", "too_large", "too_many",
-    "not_stuck", "not_paused", "not_running", "superseded", "active", "unfinished", "has_effects",
+    "not_stuck", "not_paused", "not_running", "superseded", "active", "unfinished", "has_effects", "changed",
 ]  # fmt: skip
 
 Command = (

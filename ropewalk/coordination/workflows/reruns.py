@@ -55,6 +55,9 @@ _OF_STEPS: Final = (
 
 _NAMED_MAX: Final = 10
 
+ADVICE_TO_ACCEPT: Final = "If they may run again, accept that, as `ropewalk workflow retry --accept` does."
+"""Ends the refusal for steps that may have had an effect. The console has its own way to accept that."""
+
 
 def rerun(state: Mapping[str, Value], command: Rerun, now_ns: int, settings: WorkflowSettings) -> Applied[Value]:
     """Discard a run's steps from one on, and let it go on."""
@@ -113,6 +116,8 @@ def _refusal_by_state(run: QueuedRun, command: Rerun) -> Refused | None:
         reason, detail = "bad_words", f"Say who you are, and why, each in up to {WORDS_CHARS_MAX} characters."
     elif not 1 <= len(command.step) <= STEP_CHARS_MAX:
         reason, detail = "bad_words", f"Give the name of a step in 1 to {STEP_CHARS_MAX} characters."
+    elif command.if_changed_ns not in (0, run.changed_ns):
+        reason, detail = "changed", "The run has changed since you saw it. Look at it again."
     elif command.if_state and run.state is not command.if_state:
         reason, detail = "not_running", f"The run is no longer {command.if_state}, but {run.state}."
     elif run.state is State.ABANDONED or (run.state is State.COMPENSATED and not run.failed_step):
@@ -144,11 +149,8 @@ def _refusal_by_steps(
         if step not in later and any(each.what is What.STEP_CANCELLED and each.number > cut for each in entries):
             return Refused("bad_input", f"The step {step} began earlier, and was cancelled later. Retry from that.")
     if not accepts and (effects := [step for step in later if _may_have_effect(steps[step])]):
-        detail = (
-            f"These steps may have had an effect, which nothing will undo or deduplicate: {_named(effects)}. "
-            "If they may run again, accept that, as `ropewalk workflow retry --accept` does."
-        )
-        return Refused("has_effects", detail)
+        detail = f"These steps may have had an effect, which nothing will undo or deduplicate: {_named(effects)}."
+        return Refused("has_effects", f"{detail} {ADVICE_TO_ACCEPT}")
     return None
 
 

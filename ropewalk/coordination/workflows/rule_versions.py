@@ -19,6 +19,7 @@ from ropewalk.coordination.workflows.messages import (
     Message,
     Note,
     Operate,
+    Rerun,
     Start,
     StartChild,
     StartWithOptions,
@@ -128,6 +129,12 @@ INCIDENTS_HAVE_NO_LIMIT: Final = 15
 RUNS_MAY_BE_DIRECT: Final = 15
 """From this version, a start's `holder` is granted the first activation: see `direct_runs`."""
 
+RERUNS_MAY_BE_CONDITIONAL: Final = 15
+"""From this version, a retry from a step can require that its run is unchanged."""
+
+ONE_FAILURE_IS_SINGULAR: Final = 15
+"""From this version, the reason for a job's only try begins with "Failed once"."""
+
 
 def as_of(command: Command | Timer | Message, version: int) -> Command | Timer | Message:
     """Return a command with the fields of versions 8 and later as a leader of `version` has treated them."""
@@ -135,6 +142,8 @@ def as_of(command: Command | Timer | Message, version: int) -> Command | Timer |
         command = msgspec.structs.replace(command, call_site=b"")
     if version < RUNS_MAY_BE_DIRECT and isinstance(command, Start) and command.holder:
         command = msgspec.structs.replace(command, holder=msgspec.UNSET)
+    if version < RERUNS_MAY_BE_CONDITIONAL and isinstance(command, Rerun):
+        command = msgspec.structs.replace(command, if_changed_ns=0)
     if version < RUNS_ARE_RERUN and isinstance(command, Note) and command.is_repeatable:
         command = msgspec.structs.replace(command, is_repeatable=False)
     if version < RUNS_MAY_BE_FORGOTTEN and isinstance(command, Operate):

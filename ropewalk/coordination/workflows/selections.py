@@ -50,6 +50,12 @@ class RunSelection(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
         return run.workflow == self.workflow and run.has_failed_at(self.step) and not is_final
 
 
+def describe_rerun(from_step: str | None, *, accept: bool) -> str:
+    """Return the end of the sentence that records a retry: its step, and whether it has accepted effects."""
+    start = "" if from_step is None else f" from {from_step}"
+    return f"{start}, also repeating steps that have had an effect" if start and accept else start
+
+
 class RunsChanged(msgspec.Struct, frozen=True):
     """How many runs of a page were changed, and why each of the other selected ones was not."""
 
@@ -58,8 +64,10 @@ class RunsChanged(msgspec.Struct, frozen=True):
     next: str | None
 
 
-async def change_runs(node: ServiceHandle, what: What, selection: RunSelection, terms: CallOptions) -> RunsChanged:
-    """Retry or cancel the selected runs of one page."""
+async def change_runs(
+    node: ServiceHandle, what: What, selection: RunSelection, terms: CallOptions, *, seen_ns: int = 0
+) -> RunsChanged:
+    """Retry or cancel the selected runs of one page. With `seen_ns`, leave those that got their state later."""
     if selection.from_step is not None and what is not What.RETRIED:
         raise Rejected("Only a retry takes `from_step`. To select the runs that have failed at a step, use `step`.")
     journal, terms = (
@@ -76,9 +84,13 @@ async def change_runs(node: ServiceHandle, what: What, selection: RunSelection, 
             return call_companion(
                 journal, Operate(run.id, what, who, why, accepts=accepts, if_state=run.state), terms
             )
-        return submit_rerun(journal, Rerun(run.id, selection.from_step, who, why, accepts, run.state), terms)
+        return submit_rerun(
+            journal, Rerun(run.id, selection.from_step, who, why, accepts, run.state, run.changed_ns), terms
+        )
 
     async def refusal_of(run: Listed) -> str:
+        if 0 < seen_ns < run.since_ns:
+            return "It has changed since you saw it."
         while True:
             try:
                 reply = await submit(run)

@@ -26,6 +26,7 @@ from ropewalk.coordination.workflows.messages import (
     Note,
     TimeOver,
     Timer,
+    failed_times,
     job_id,
     marked_step,
     unmarked_step,
@@ -248,7 +249,10 @@ def _step_job_ended(
     what, error, now_ns = _JOB_ENDS.get(ended.state, What.GAVE_UP), ended.error.partition("\n")[0], entry.time_ns
     value = JSON + ended.result if ended.result else b""
     if ended.state is JobState.FAILED:
-        error = f"Failed {ended.failures} times: {error}"
+        if entry.version >= rules.ONE_FAILURE_IS_SINGULAR:
+            error = failed_times(ended.failures, error)
+        else:
+            error = f"Failed {ended.failures} times: {error}"
         value = TRIES_USED if entry.version >= rules.FAILED_STEPS_ARE_RETRIED else value
     elif ended.state is JobState.REJECTED:
         if entry.version >= rules.UNSTORABLE_RESULTS_ARE_UNDONE and error.startswith(

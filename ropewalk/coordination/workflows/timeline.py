@@ -40,7 +40,7 @@ _ENDS: Final = (
 )
 _UNDOS: Final = (What.UNDO_ENQUEUED, What.UNDO_FAILED, What.UNDONE)
 
-_TRIES_USED: Final = re.compile(r"Failed ([0-9]+) times: ")
+_TRIES_USED: Final = re.compile(r"Failed (?:once|([0-9]+) times): ")
 """Begins the reason of an entry for a step's last try. Stored journals have no other mark or count of it."""
 
 
@@ -112,6 +112,10 @@ def steps_of(journal: Iterable[Happened]) -> list[TimedStep]:
             others.append(TimedStep(entry.step, began_ns, True, what.value, time_ns, entry.value, error, entry.who))
         if not entry.step or what not in (*_BEGINNINGS, *_ENDS, What.ATTEMPT_FAILED, What.UNDO_FAILED):
             continue
+        if what is What.WAITING and (early := steps.pop((entry.step, False), None)):
+            # Its answer came early. The step begins with the wait, and so does a retry from it.
+            early.began_ns, early.is_estimated, early.ended_ns = time_ns, False, early.ended_ns and time_ns
+            steps[entry.step, False] = early
         name = f"undo {entry.step}" if what in _UNDOS else entry.step
         step = steps.setdefault((entry.step, what in _UNDOS), TimedStep(name, began_ns, what not in _BEGINNINGS))
         has_failed = what in (What.ATTEMPT_FAILED, What.UNDO_FAILED)
@@ -119,12 +123,13 @@ def steps_of(journal: Iterable[Happened]) -> list[TimedStep]:
         is_last_try = what is What.GAVE_UP and not (step.job or step.child) and _TRIES_USED.match(entry.why)
         if has_failed and step.job:
             failed_jobs[name] = entry
+        elif what is What.UNDO_FAILED and _TRIES_USED.match(entry.why):
+            # Only an undo's last attempt has an entry.
+            step.failures.append(_last_attempts(step, entry))
         elif is_last_try or (has_failed and not step.child):
             step.failures.append(FailedAttempt(len(step.failures) + 1, time_ns, entry.why))
         elif what in (What.ENQUEUED, What.UNDO_ENQUEUED) and (replaced := failed_jobs.pop(name, None)):
-            tries = _TRIES_USED.match(replaced.why)
-            count, error = (int(tries[1]), replaced.why[tries.end() :]) if tries else (1, replaced.why)
-            step.failures.append(FailedAttempt(step.failure_count + count, replaced.time_ns, error, count))
+            step.failures.append(_last_attempts(step, replaced))
         if what in _ENDS:
             step.state, step.ended_ns, step.result = what.replace("_", " "), time_ns, entry.value
             step.error, step.who = "" if is_last_try else entry.why, entry.who
@@ -135,3 +140,10 @@ def steps_of(journal: Iterable[Happened]) -> list[TimedStep]:
         elif what is What.CHILD_STARTED:
             step.child = entry.who
     return sorted([*steps.values(), *others], key=lambda step: step.began_ns)
+
+
+def _last_attempts(step: TimedStep, entry: Happened) -> FailedAttempt:
+    """Return a step's failed attempts for which one entry stands."""
+    tries = _TRIES_USED.match(entry.why)
+    count, error = (int(tries[1] or 1), entry.why[tries.end() :]) if tries else (1, entry.why)
+    return FailedAttempt(step.failure_count + count, entry.time_ns, error, count)

@@ -22,6 +22,7 @@ from typing import Final
 import msgspec
 
 from ropewalk.http.endpoints import CallOptions, operations_of
+from ropewalk.http.operator_actions import record_action
 from ropewalk.http.router import NoFields, Router
 from ropewalk.runtime.cluster import Member, Silent, Verified
 from ropewalk.runtime.cluster.fast_failover import readiness
@@ -139,8 +140,10 @@ async def _rewind(node: Node, body: Rewind, _: CallOptions) -> Rewound:
     return Rewound(await rewind(node.cluster, dry_run=body.dry_run))
 
 
-async def _resume(node: Node, body: Resume, _: CallOptions) -> Resumed:
-    return Resumed(await node.cluster.hold.resume(force=body.force))
+async def _resume(node: Node, body: Resume, terms: CallOptions) -> Resumed:
+    if was_held := await node.cluster.hold.resume(force=body.force):
+        await record_action(node, terms, "resume", node.service.name, "The held data was resumed.")
+    return Resumed(was_held)
 
 
 async def _verify(node: Node, _: NoFields, __: CallOptions) -> Replicas:

@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
-from starlette.types import Scope, Send
+from starlette.types import Message, Scope, Send
 
 from ropewalk.core.callers import ANONYMOUS, Permission
 from ropewalk.errors import OutcomeUnknown, RopewalkError
@@ -74,7 +74,13 @@ async def answer_while_permitted(
 ) -> None:
     """Await a response and send it, unless the guard aborts the request first."""
     scope, abort = request.scope, _Abort(asyncio.current_task())
-    key, response = id(scope), None
+    key, response, is_streaming = id(scope), None, False
+
+    async def send_events(message: Message) -> None:
+        nonlocal is_streaming
+        await send(message)
+        is_streaming = message["type"] == "http.response.start" or message.get("more_body", False)
+
     guard.open_requests[key] = scope, abort
     try:
         answer = await answering
@@ -83,7 +89,8 @@ async def answer_while_permitted(
         response, scope[RESPONDING] = answer, True
         if operation.origins:
             add_cors_headers(response, request, operation.origins)
-        await send_response(response, scope, request.receive, send)
+        is_stream = response.media_type == "text/event-stream"
+        await send_response(response, scope, request.receive, send_events if is_stream else send)
     except asyncio.CancelledError:
         if (reason := abort.reason) is None or abort.task.uncancel():
             raise
@@ -91,7 +98,7 @@ async def answer_while_permitted(
             changes = operation.changes and operation.method != "GET"
             error = OutcomeUnknown(f"{reason} The request may have taken effect.") if changes else reason
             await problem_response(error)(scope, request.receive, send)
-        elif response.media_type == "text/event-stream":
+        elif is_streaming:
             # Any other body is cut off with its connection, so that it can't be taken for complete.
             await send({"type": "http.response.body", "body": b""})
     finally:

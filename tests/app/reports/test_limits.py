@@ -16,6 +16,7 @@ from ropewalk.app.database.limits import LONG_QUERIES_MAX
 from ropewalk.app.database.reports.client import SqlProcess, Waiting
 from ropewalk.errors import NotAccepted
 from ropewalk.http.server import serving
+from ropewalk.storage.local.memory import MemoryEngine
 from tests.app.reports.conftest import sql_on
 from tests.waiting import until
 
@@ -190,10 +191,16 @@ def slow_reports(partitions=1):
 
 
 @pytest.mark.parametrize("partitions", [1, 2])
-@pytest.mark.parametrize("header", [b"", b"Traceparent: 00-%b-%b-01\r\n" % (b"1" * 32, b"1" * 16)])
+@pytest.mark.parametrize(
+    "header", [b"", b"Traceparent: 00-%b-%b-01\r\n" % (b"1" * 32, b"1" * 16)], ids=["plain", "traced"]
+)
 def test_reports_end_with_their_callers(header, partitions):
     async def main():
-        async with open_node(r.app.service(), "memory:") as node, serving(node, port=0) as url, r.app.connect(url):
+        async with (
+            open_node(r.app.service(), MemoryEngine()) as node,
+            serving(node, port=0) as url,
+            r.app.connect(url),
+        ):
             await r.fill.call()
             request = b"GET /queries/endless HTTP/1.1\r\nHost: localhost\r\nRopewalk-Deadline: 60\r\n%b\r\n" % header
             writers = [(await asyncio.open_connection("127.0.0.1", urlsplit(url).port))[1] for _ in range(3)]

@@ -138,9 +138,7 @@ def test_steps_that_are_jobs_keep_their_queues_limit_and_a_failed_undo_can_be_re
             await start(node, "letters", 5, id_="a")
             await start(node, "letters", 9, id_="b")
             assert (await wait_workflow(node, "a")).result == [0, 1, 2, 3, 4, 5]
-            assert (
-                await wait_workflow(node, "b")
-            ).stuck == "mail/undone can't be undone: Failed 1 times: OSError: down"
+            assert (await wait_workflow(node, "b")).stuck == "mail/undone can't be undone: Failed once: OSError: down"
             await retry(node, "b", who="ada")
             summary = await wait_workflow(node, "b")
             assert (summary.state, summary.why) == (State.COMPENSATED, "mail: no such address")

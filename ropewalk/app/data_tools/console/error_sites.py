@@ -1,6 +1,6 @@
 """Finds the user's lines at which a run, job or timer has failed, among the error groups of its functions.
 
-Not given:  telling apart two lines at which one function raises the same type. Both are shown.
+Not given:  telling apart two such lines for a step without a job, once ten later runs have failed there too.
 Checked by: tests/console/test_failed_work.py
 """
 
@@ -20,6 +20,7 @@ from ropewalk.coordination.jobs.messages import JobView
 from ropewalk.observability.error_groups import ErrorGroup
 
 _SITES_MAX: Final = 3
+_LOOKED_MAX: Final = 20
 _NO_LINE: Final = "No line of your code raised it, as when an attempt is stopped at its time limit."
 _STEP_KINDS: Final = ("step", "undo")
 
@@ -41,7 +42,18 @@ async def sites_of(desk: Desk, app: str, failures: Failures) -> ErrorSites:
     candidates = [each for each in groups if each.function in functions]
     # The error of a failed call may not name the exception's type.
     calls = [each for each in candidates if each.kind in ("command", "query")]
-    return await _rendered(desk, app, _named_in(failures.errors, candidates) or calls)
+    named = [await recorder.error(each.id) or each for each in _named_in(failures.errors, candidates)[:_LOOKED_MAX]]
+    return await _rendered(desk, app, [each for each in named if _is_own(each, failures)] or named or calls)
+
+
+def _is_own(group: ErrorGroup, failures: Failures) -> bool:
+    """Return True if a group names the work, or one of the work's tracebacks has the group's line."""
+    ids = {failures.run, *(each.id for each in failures.jobs)}
+    # A location is `shop.py, line 7, in ship`, and a traceback has the file's path in quotes.
+    frame = group.location.replace(", line ", '", line ', 1)
+    return not ids.isdisjoint(group.affected) or (
+        bool(frame) and any(f"{frame}\n" in each for each in failures.errors)
+    )
 
 
 async def sites_of_command(desk: Desk, app: str, command: str, error: str) -> ErrorSites:

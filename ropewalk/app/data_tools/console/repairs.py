@@ -132,8 +132,13 @@ class _RepairForm:
         view, refusal, inputs = self.view, self.refusal, list[Child]()
         if refusal is not None:
             inputs.append(refusal_notice(masked_text(refusal.detail or refusal.code)))
+        sent, etag = self._sent.get("row"), self._etag
+        if self.kind == "edit" and view.latest.row and etag != view.history.etag:
+            # The edit was of older values. Saving it again as it is would undo the change that came between.
+            inputs.append(el("details", el("summary", "Your edit, which was not saved"), el("pre", sent)))
+            sent, etag = None, view.history.etag
         if self.kind == "edit":
-            text = self._sent.get("row") or msgspec.json.format(msgspec.json.encode(view.shown(view.latest))).decode()
+            text = sent or msgspec.json.format(msgspec.json.encode(view.shown(view.latest))).decode()
             lines = min(text.count("\n") + 2, _EDITOR_LINES_MAX)
             inputs.append(el("label", "Row, as JSON", for_="row"))
             inputs.append(el("textarea", text, id="row", name="row", rows=lines, required=True, spellcheck="false"))
@@ -144,9 +149,7 @@ class _RepairForm:
             if not history.versions or history.versions[0].number != self._version:
                 raise not_found("This version is no longer kept.")
             inputs.append(view.changes(view.latest, before_upgrade(history.versions[0], self._upgrade)))
-        to = link(
-            "repair", *view.path, self.kind, etag=self._etag, version=self._version, before=self._upgrade or None
-        )
+        to = link("repair", *view.path, self.kind, etag=etag, version=self._version, before=self._upgrade or None)
         page = confirmation(self.act, self.fields, to=to, who=self._who, inputs=inputs, why=self._sent.get("why", ""))
         return msgspec.structs.replace(page, place="tables", status=200 if refusal is None else refusal.status)
 

@@ -119,6 +119,11 @@ async def show_row(desk: Desk, asked: Asked) -> Shown:
         listed = joined([el("h2", "Work with this key"), results_table(work, "Work with this key")])
         # Failed work comes before the fields.
         sections.insert(1 if work[0].has_failed else len(sections), Section("work", listed, "whole"))
+    if apps_among(desk.sources.services)[view.path[0]].queued:
+        listed = joined(
+            ["Jobs and runs without this row's key are not listed here. They are under ", _jobs_link(view), "."]
+        )
+        sections.append(Section("keyless-work", el("p", listed, class_="quiet"), "whole"))
     if unsure.work:
         title = "Work that may belong to another row"
         lead = f"This key also names a row of {', '.join(unsure.tables)}."
@@ -144,7 +149,7 @@ async def show_row(desk: Desk, asked: Asked) -> Shown:
     ]
     parts = [
         heading("History", lead=lead, level=2),
-        table(titles, entries, caption="History") if pairs else None,
+        table(titles, entries, caption="History", stacks=True) if pairs else None,
         el("p", links, class_="pages") if any(links) else None,
     ]
     sections.append(Section("history", joined(parts), "whole"))
@@ -169,6 +174,10 @@ async def show_row(desk: Desk, asked: Asked) -> Shown:
         "referrers": referrers,
     }
     return Shown(view.title, data, sections, "tables", is_live=False)
+
+
+def _jobs_link(view: RowView) -> Markup:
+    return el("a", "Jobs", href=link("jobs", service=view.path[0]))
 
 
 async def _work_of(desk: Desk, view: RowView) -> tuple[list[Found], SharedKey]:

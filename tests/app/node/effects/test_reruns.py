@@ -1,9 +1,11 @@
 """A retry from a step runs that step and all later ones again, with new keys, and no earlier one."""
 
 import asyncio
+import re
 from collections import Counter, defaultdict
 from collections.abc import AsyncIterator
 from contextlib import suppress
+from html import unescape
 from types import SimpleNamespace
 
 import pytest
@@ -21,6 +23,8 @@ from tests.app.test_streams import items_of
 from tests.console.test_actions import form_of
 from tests.console.test_pages import with_console
 from tests.coordination.jobs.test_operating import command
+
+UNACCEPTED = "These steps may have had an effect, which nothing will undo or deduplicate: public."
 
 
 def desk(between=None, *, on_failure="stuck"):
@@ -264,21 +268,29 @@ def test_an_operator_retries_from_a_step_on_the_command_line_and_in_the_console(
         await cli("workflow retry a --from classify --accept --who eve --why typo")
         assert "classify discarded" in " ".join((await cli("workflow show a")).split())
         async with console.signed_in("ada") as ada:
-            one, all_ = "rerun-workflow?service=desk&run=b", "rerun-runs?service=desk&workflow=triage"
-            page = (await ada.get("/console/jobs?service=desk&run=b")).text.replace("&amp;", "&")
-            for action in one, all_:
-                address = f"/console/act/{action}&from_step=classify"
-                assert address in page
+            page = unescape((await ada.get("/console/jobs?service=desk&run=b")).text)
+            for action in "rerun-workflow", "rerun-runs":
+                [address] = re.findall(rf'/console/act/{action}\?[^"]*from_step=classify[^"]*', page)
                 form = form_of((await ada.get(address)).text) | {"why": "typo"}
                 form.pop("accept", None)
-                sent = await ada.post(address.partition("?")[0], data=form)
-                assert "deduplicate: public" in (await ada.get(sent.headers["location"])).text
-                form = form_of((await ada.get(address)).text) | {"why": "typo", "accept": "yes"}
-                await ada.post(address.partition("?")[0], data=form)
+                again = await ada.post(address.partition("?")[0], data=form)
+                assert (again.status_code, "--accept" in again.text) == (409, False)
+                assert "deduplicate: public. If they may run again, tick the box." in again.text
+                await ada.post(address.partition("?")[0], data=form_of(again.text) | {"why": "typo", "accept": "yes"})
             assert await results() == [["ada", None]] * 4
             assert "discarded</span> by ada" in (await ada.get("/console/jobs?service=desk&run=b")).text
         s.answer[0] = "general"
         assert "4 retried" in await cli("workflow retry --workflow triage --state completed --from classify --accept")
         assert await results() == [["ben", None]] * 4
+        effects = "from classify, also repeating steps that have had an effect."
+        recorded = [each["result"].partition(" If they")[0] for each in (await console.data("/actions"))["actions"]]
+        assert [each for each in recorded[::-1] if "invited" not in each] == [
+            f"Workflow a was retried {effects}",
+            "Nothing was changed. Workflow b was not retried from classify. " + UNACCEPTED,
+            f"Workflow b was retried {effects}",
+            "Nothing was changed. No stuck run of triage can be retried. c: " + UNACCEPTED,
+            f"Retried 2 runs of triage {effects}",
+            f"Retried 4 of the runs of triage {effects}",
+        ]
 
     assert len(s.keys["fetch"]) == 4
