@@ -126,6 +126,13 @@ def test_an_answer_gives_every_command_the_same_exit_code(
     assert ("unknown_path" in answer) == (f"Another service answers at {url}" in done.output)
 
 
+def test_a_service_without_webhooks_is_not_taken_for_another():
+    unknown = {**problem("not_found", "The service has no such path."), "unknown_path": "/webhooks"}
+    with answering(404, unknown) as url:
+        done = CliRunner().invoke(main, ["webhooks", "list", "--url", url])
+    assert ("This service has no webhooks" in done.output, "Another service" in done.output) == (True, False)
+
+
 def test_a_file_that_no_service_took_is_told_so(tmp_path: Path) -> None:
     file = tmp_path / "a.ach"
     file.write_bytes(samples.utility())
