@@ -205,8 +205,8 @@ async def _change_runs(what: What, state: State, doing: Doing, *, retrying: bool
     example = next((f" {id_}: {reason}" for id_, reason in (unaccepted or unchanged).items()), "")
     example = example.replace(ADVICE_TO_ACCEPT, _TICK_THE_BOX)
     if not count:
-        kind, error = "retrying" if retrying else state, _NeedsAcceptance if unaccepted else Rejected
-        raise error(f"No {kind} run of {name} can be {what}{f' at the step {step}' if step else ''}.{example}")
+        kind, refusal = "retrying" if retrying else state, _NeedsAcceptance if unaccepted else Rejected
+        raise refusal(f"No {kind} run of {name} can be {what}{f' at the step {step}' if step else ''}.{example}")
     start = describe_rerun(doing.fields.get("from_step"), accept="accept" in doing.fields)
     rest = f" {pluralize(len(unchanged), 'other')} could not be {what}.{example}" if unchanged else ""
     return f"{what.capitalize()} {pluralize(count, 'run')} of {name}{start}.{rest}"

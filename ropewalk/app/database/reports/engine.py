@@ -31,7 +31,7 @@ _CHUNK_ROWS: Final = 1_024
 """The parent decodes this many rows of a result without a pause."""
 
 _OVERFLOWS: Final = (duckdb.OutOfRangeException, duckdb.ConversionException)
-_CAUSES: Final = {
+_CAUSES: Final[dict[type, str]] = {
     duckdb.ConversionException: "a value can't be cast. TRY_CAST gives NULL for such a value",
     duckdb.OutOfRangeException: "a number is too large for its type",
 }

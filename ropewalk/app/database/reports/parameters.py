@@ -67,4 +67,4 @@ def _kind_of(item: Any) -> Hashable:
             return Decimal, item.adjusted(), item.as_tuple().exponent, places_of(item)
         case list() | datetime():
             return literal_of(item)
-    return type(item)
+    return type(item).__name__
