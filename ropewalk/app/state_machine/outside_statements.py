@@ -28,9 +28,11 @@ class StatementQuery(Query[[], None]):
         super().__init__(_statement, _no_backend, name=SQL_QUERY, partition_by=None)
         self.code = self._registry = code
 
-    def run(self, transaction: Transaction, json: bytes, is_enqueued: bool = False) -> bytes:
+    def run(
+        self, transaction: Transaction, json: bytes, is_enqueued: bool = False, keeps_zones: bool = False
+    ) -> bytes:
         """Run the `statement` in the arguments, and return its `columns`, `types` and `rows`."""
-        del is_enqueued
+        del is_enqueued, keeps_zones
         code, statement = self._registry, msgspec.json.decode(json)["statement"]
         if statement == SCHEMA_STATEMENT:
             tables = map(transaction.table, code.tables.values())
