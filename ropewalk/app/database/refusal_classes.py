@@ -11,6 +11,7 @@ Checked by: tests/app/test_refusal_classes.py
 """
 
 import sys
+import traceback
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import cache
@@ -26,6 +27,18 @@ if TYPE_CHECKING:
 
 ATTRIBUTES_BYTES_MAX: Final = 8_192
 """The size of the attributes that a refusal keeps. Their stored form is eight times as long."""
+
+MISTAKES: Final = {
+    "invalid_argument": 422,
+    "invalid_id": 422,
+    "invalid_key": 422,
+    "invalid_limit": 422,
+    "invalid_row": 422,
+    "key_reused": 422,
+    "timeout": 422,
+    "too_large": 413,
+}
+"""The codes and statuses with which Ropewalk refuses a mistake in an app's code."""
 
 _BLANKS: Final = b" \t"
 _TO_BLANKS: Final = bytes.maketrans(b"01", _BLANKS)
@@ -45,6 +58,10 @@ class Subclass(msgspec.Struct, frozen=True, array_like=True):
     module: str
     name: str
     attributes: dict[str, str] = {}
+
+
+_OWN: Final = Subclass("", "")
+"""Marks an app's plain refusal that has the code and the status of one of the `MISTAKES`."""
 
 
 def refusal_json(error: Refuse, detail_chars_max: int | None = None) -> bytes:
@@ -96,9 +113,11 @@ def split_subclass(json: bytes) -> tuple[bytes, Subclass | None]:
 
 
 def subclass_of(error: Refuse) -> Subclass | None:
-    """Return a refusal's class with the attributes that can be stored, or None if the class is Ropewalk's."""
+    """Return a refusal's class with the attributes that can be stored, or None if it is plain."""
     cls = type(error)
     if cls.__module__.startswith("ropewalk.app."):
+        if cls is Refuse and MISTAKES.get(error.code) == error.status and _is_raised_by_app(error):
+            return _OWN
         undefined: Subclass | None = vars(error).get(_UNDEFINED)
         return undefined
     attributes, room = {}, ATTRIBUTES_BYTES_MAX
@@ -110,6 +129,11 @@ def subclass_of(error: Refuse) -> Subclass | None:
                     attributes[name] = json.decode()
                     room -= len(json) + len(name)
     return Subclass(cls.__module__, cls.__qualname__, attributes)
+
+
+def _is_raised_by_app(error: Refuse) -> bool:
+    modules = [frame.f_globals.get("__name__", "") for frame, _ in traceback.walk_tb(error.__traceback__)]
+    return bool(modules) and not modules[-1].startswith("ropewalk.")
 
 
 def _as_subclass(plain: Refuse, subclass: Subclass) -> Refuse:

@@ -118,6 +118,10 @@ def tables_under(schema: Schema, code: Registry, known: Tables | None = None) ->
     return tables
 
 
+class _TimedOut(Refuse):
+    """A refusal of Ropewalk's, although its traceback ends in the app's code."""
+
+
 def run_in(
     transaction: Transaction,
     name: str,
@@ -145,7 +149,7 @@ def run_in(
         with report_scope(None, error):
             LOG.error("%s: %s", transaction.place.log_name, detail, exc_info=error)
         # A refusal is stored under its request id, so no retry runs the function again. Clients would retry a 408.
-        raise Refuse("timeout", detail, 422).with_traceback(error.__traceback__) from None
+        raise _TimedOut("timeout", detail, 422).with_traceback(error.__traceback__) from None
     finally:
         CURRENT.reset(token)
         transaction.has_ended = True

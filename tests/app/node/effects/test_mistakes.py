@@ -107,6 +107,21 @@ def test_only_a_business_refusal_of_a_command_undoes_the_run(command, work, stat
     assert ("refund" in h.effects) == (state is State.COMPENSATED)
 
 
+def test_a_command_that_is_interrupted_in_its_own_code_undoes_nothing():
+    def spin() -> None:
+        while True:
+            pass
+
+    async def spun(flow, h):
+        await flow.do(h.charge, undo=h.refund)
+        await flow.do(slow)
+
+    h = hotel(spun)
+    slow = h.app.command(timeout_s=0.01)(spin)
+    with h.app.test() as test:
+        assert "didn't catch timeout" in view(test, started(h, test)).summary.stuck
+
+
 @pytest.mark.parametrize("is_step", [False, True])
 def test_the_apps_own_refusal_undoes_the_run_whatever_its_code(is_step):
     async def weigh() -> None:
