@@ -31,6 +31,9 @@ def letter(text: str) -> None:
 def quote(cents: int) -> int:
     return cents
 
+def count_of(order: object) -> int:
+    return 1
+
 def charge(cents: int) -> None:
     if cents == 5_000 and "is_down" in globals():
         raise TimeoutError
@@ -141,6 +144,27 @@ def test_a_run_is_stuck_if_a_step_with_other_arguments_may_be_another_or_may_mat
     shop.deploy(new, days=7)
     assert (shop.run.state, shop.effects) == (State.STUCK, before)
     assert "was called with other arguments" in shop.run.stuck
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "state"),
+    [
+        ("[{'a': 1, 'a0': None}, {'a': 2, 'a0': 0}]", "[{'a': 1}, {'a': 2}]", State.COMPLETED),
+        ("{'a': 1, 'b': 2}", "{'a': 1}", State.STUCK),
+        ("{'a': 1, 'b': 0}", "{'a': 0}", State.STUCK),
+        ("0", "None", State.STUCK),
+    ],
+)
+def test_only_an_empty_field_may_leave_the_arguments_of_a_recorded_step(shop, old, new, state):
+    body = f"await flow.do(count_of, ORDER); {WEEK}"
+    shop.deploy(body, f"ORDER = {old}")
+    shop.deploy(body, f"ORDER = {new}", days=7)
+    assert shop.run.state is state
+
+
+def test_the_stored_lean_digest_stays(shop):
+    shop.deploy(f"await flow.do(count_of, {{'a': 1, 'b': None}}); {WEEK}")
+    assert entries_of(shop)[1].lean_digest.hex() == "eefd361e9258bf33"
 
 
 def test_an_operator_accepts_all_changed_steps_at_once_but_no_later_change(shop):

@@ -258,6 +258,8 @@ class Note(msgspec.Struct, frozen=True, tag="workflow_note", omit_defaults=True,
     """Since version 14: see `Entry.repeatable`."""
     call_site: bytes = b""
     """Since version 15: see `Entry.call_site`."""
+    lean_digest: bytes = b""
+    """Since version 15: see `Entry.lean_digest`."""
 
 
 class Activation(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):

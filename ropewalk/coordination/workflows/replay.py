@@ -31,6 +31,7 @@ from ropewalk.coordination.jobs.value_sizes import size_problem
 from ropewalk.coordination.workflows.call_sites import call_sites_of
 from ropewalk.coordination.workflows.event_loop import UnavailableInWorkflow, WorkflowEventLoop, WorkflowTask
 from ropewalk.coordination.workflows.flow import Call, Child, Do, Flow, Function, GaveUp, Wait, WorkflowUsageError
+from ropewalk.coordination.workflows.lean_digests import DIGEST_BYTES, lean_digest
 from ropewalk.coordination.workflows.limits import STEP_CHARS_MAX, STEPS_MAX, WORDS_CHARS_MAX
 from ropewalk.coordination.workflows.repeated_starts import Comparison
 from ropewalk.coordination.workflows.signal_queues import SignalQueues
@@ -69,8 +70,6 @@ UNCHANGING: Final = frozenset({bool, bytes, float, int, str, type(None)})
 """Immutable types, whose values need not be copied."""
 
 _ANYTHING: Final = msgspec.msgpack.Decoder()
-
-_DIGEST_BYTES: Final = 8
 
 _FRAMES_TO_CALLER: Final = 3
 """`_call_site` is called by `ask`, which is called by a method of `Flow`."""
@@ -738,14 +737,14 @@ class Replay:
         if isinstance(what.undo, Call) and isinstance(what.undo.target, Child):
             raise WorkflowUsageError(f"The undo of {name} is a workflow. Use a function, a job or a command.")
         if isinstance(what.function, Call):
-            return copy_of(what.args), checksum(what.function.arguments)[:_DIGEST_BYTES]
+            return copy_of(what.args), checksum(what.function.arguments)[:DIGEST_BYTES]
         try:
             reader_of(what.function)
         except Rejected as error:
             raise WorkflowUsageError(str(error)) from error
         try:
             arguments = (what.args, what.kwargs) if what.kwargs else what.args
-            return copy_of(what.args), checksum(encode_value(arguments))[:_DIGEST_BYTES]
+            return copy_of(what.args), checksum(encode_value(arguments))[:DIGEST_BYTES]
         except _UNWRITABLE as error:
             raise WorkflowUsageError(
                 f"The arguments of {name} can't be encoded ({error}). Pass plain data."
@@ -759,7 +758,7 @@ class Replay:
             instead = f"asks for {new}" if new else "asks for nothing more"
             self._mismatch(f"The journal has step {entry.step} next, but the code here {instead}.")
             return None
-        if entry.digest != ask.digest and entry.digest not in _equal_digests(ask.what):
+        if entry.digest != ask.digest and not _has_equal_arguments(ask, entry):
             if not self.compares_arguments:
                 self.changed_steps.append(entry.step)
                 ask.is_changed = True
@@ -973,9 +972,14 @@ def _has_used_tries(ask: StepRequest, end: Entry) -> bool:
     return end.what is What.GAVE_UP and (end.value == TRIES_USED or not ask.is_delegated)
 
 
-def _equal_digests(what: Do | Wait) -> Iterator[bytes]:
-    if isinstance(what, Do) and isinstance(what.function, Call):
-        yield from (checksum(each)[:_DIGEST_BYTES] for each in what.function.spellings())
+def _has_equal_arguments(ask: StepRequest, entry: Entry) -> bool:
+    """Return True if a step's recorded digest differs only because a class has gained, lost or renamed a field."""
+    what = ask.what
+    if not (isinstance(what, Do) and isinstance(what.function, Call)):
+        return False
+    if (entry.lean_digest or entry.digest) == (lean_digest(what) or ask.fingerprint):
+        return True
+    return any(entry.digest == checksum(each)[:DIGEST_BYTES] for each in what.function.spellings())
 
 
 def _result_of(what: Do | Wait, value: bytes) -> object:

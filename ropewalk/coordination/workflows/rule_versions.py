@@ -121,7 +121,7 @@ WORKFLOWS_HAVE_A_RETENTION: Final = 15
 """From this version, the settings can have a retention for each workflow. Earlier leaders have written none."""
 
 ENTRIES_HAVE_CALL_SITES: Final = 15
-"""From this version, an entry keeps its step's `call_site`, and the length of its sleep."""
+"""From this version, an entry keeps its step's `call_site` and `lean_digest`, and the length of its sleep."""
 
 INCIDENTS_HAVE_NO_LIMIT: Final = 15
 """From this version, a run's id can have more than 100 incidents."""
@@ -138,8 +138,8 @@ ONE_FAILURE_IS_SINGULAR: Final = 15
 
 def as_of(command: Command | Timer | Message, version: int) -> Command | Timer | Message:
     """Return a command with the fields of versions 8 and later as a leader of `version` has treated them."""
-    if version < ENTRIES_HAVE_CALL_SITES and isinstance(command, Note) and command.call_site:
-        command = msgspec.structs.replace(command, call_site=b"")
+    if version < ENTRIES_HAVE_CALL_SITES and isinstance(command, Note):
+        command = msgspec.structs.replace(command, call_site=b"", lean_digest=b"")
     if version < RUNS_MAY_BE_DIRECT and isinstance(command, Start) and command.holder:
         command = msgspec.structs.replace(command, holder=msgspec.UNSET)
     if version < RERUNS_MAY_BE_CONDITIONAL and isinstance(command, Rerun):

@@ -149,6 +149,7 @@ def entry_writes(
     is_repeatable: bool = False,
     call_site: bytes = b"",
     length_ns: int = 0,
+    lean_digest: bytes = b"",
     changes: Mapping[str, object] = {},
 ) -> Writes:
     """Return the writes for the next journal entry and the updated run."""
@@ -157,6 +158,7 @@ def entry_writes(
     entry = Entry(
         number, what, step, now_ns, value, digest, why, who, run.last, stamp or msgspec.UNSET, arrival,
         is_repeatable or msgspec.UNSET, call_site or msgspec.UNSET, length_ns or msgspec.UNSET,
+        lean_digest or msgspec.UNSET,
     )  # fmt: skip
     return {key: entry, id_: msgspec.structs.replace(run, entries=number, last=key, changed_ns=now_ns, **changes)}
 

@@ -122,6 +122,8 @@ class Entry(msgspec.Struct, frozen=True, tag="entry", gc=False):
     """Set since version 15 in the first entries of a step without a key: see `call_sites`."""
     length_ns: int | msgspec.UnsetType = msgspec.UNSET
     """Set since version 15 in the beginning of a sleep."""
+    lean_digest: bytes | msgspec.UnsetType = msgspec.UNSET
+    """Set since version 15 in the first entries of a step whose arguments have empty fields: see `lean_digests`."""
 
     def arrival_in(self, run_number: int) -> Arrival:
         """Return the arrival of a signal in the journal of the run with this number."""

@@ -166,7 +166,7 @@ def apply_note(
     writes = entry_writes(
         id_, run, what, now_ns, step=step, value=command.value, digest=command.digest, why=command.why, who=other,
         slot=slot, stamp=command.stamp, is_repeatable=command.is_repeatable, call_site=command.call_site,
-        length_ns=length_ns, changes=changes,
+        length_ns=length_ns, lean_digest=command.lean_digest, changes=changes,
     )  # fmt: skip
     if fetched:
         writes = {**fetched, **writes}
