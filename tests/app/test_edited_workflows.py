@@ -6,12 +6,11 @@ from itertools import count
 
 import pytest
 
-from ropewalk.coordination.workflows.call_sites import CallSite, Nesting
 from ropewalk.coordination.workflows.flow import WorkflowUsageError
 from ropewalk.coordination.workflows.messages import GetJournal, Operate
 from ropewalk.coordination.workflows.queries import answer
-from ropewalk.coordination.workflows.state import Entry, State, What
-from ropewalk.core.codec import decode_value
+from ropewalk.coordination.workflows.state import State, What
+from ropewalk.core.codec import encode_value
 from ropewalk.errors import Failed
 from tests.app.node.effects.journals import state_of, view
 
@@ -162,11 +161,6 @@ def test_only_an_empty_field_may_leave_the_arguments_of_a_recorded_step(shop, ol
     assert shop.run.state is state
 
 
-def test_the_stored_lean_digest_stays(shop):
-    shop.deploy(f"await flow.do(count_of, {{'a': 1, 'b': None}}); {WEEK}")
-    assert entries_of(shop)[1].lean_digest.hex() == "eefd361e9258bf33"
-
-
 def test_an_operator_accepts_all_changed_steps_at_once_but_no_later_change(shop):
     shop.deploy(looped("Helo", "Remindr", "By", "End"), days=7)
     shop.deploy(looped("Hello", "Reminder", "Bye", "End"), days=7)
@@ -246,7 +240,7 @@ def test_a_run_from_before_call_sites_takes_other_lengths_and_needs_an_operator_
     with monkeypatch.context() as patch:
         patch.setattr("ropewalk.coordination.workflows.service.VERSION", 14)
         shop.deploy(sent("Helo"))
-    assert not any(each.call_site or each.length_ns for each in entries_of(shop))
+    assert not any(each.outline for each in entries_of(shop))
     shop.deploy("await flow.do(mail, 'Hello'); await flow.sleep(DAY)", days=7)
     assert shop.run.state is State.STUCK
     shop.retry(accepts=True)
@@ -257,19 +251,10 @@ def entries_of(shop):
     return answer(state_of(shop.test), GetJournal("trial:7")).entries[::-1]
 
 
-STORED = (
-    "8ca474797065a5656e747279a66e756d62657202a477686174a4646f6e65a473746570a46d61696ca774696d655f6e73cf18f7ea9eb72e65"
-    "70a576616c7565c405c16e756c6ca6646967657374c4084ed68cc56af9fedca3776879a0a377686fa0a66265666f7265ae747269616c3a37"
-    "0a73746172740aaa72657065617461626c65c3a963616c6c5f73697465c40a00023ea2d9465ad779cb",
-    "8ca474797065a5656e747279a66e756d62657203a477686174a8736c656570696e67a473746570a5736c656570a774696d655f6e73cf18f7"
-    "ea9eb72e6570a576616c7565c400a6646967657374c400a3776879a0a377686fa0a66265666f7265b0747269616c3a370a656e640a6d6169"
-    "6ca963616c6c5f73697465c4060002d754e678a96c656e6774685f6e73cf0002260ff9290000",
-)
-"""The entries of a mail and a sleep in version 15 of the journal."""
-
-
-def test_the_stored_form_of_call_sites_and_lengths_stays(shop):
-    shop.deploy(looped("Hello") + "; await flow.do(mail, 'Bye')")
-    mailed, sleeping = (decode_value(bytes.fromhex(each), Entry) for each in STORED)
-    assert [each.call_site for each in entries_of(shop)[1:]] == [mailed.call_site, sleeping.call_site]
-    assert (CallSite.decoded(mailed.call_site)[:2], sleeping.length_ns) == ((0, Nesting.LOOP), 7 * 86_400 * 10**9)
+def test_the_stored_outlines_of_version_15_stay(shop):
+    shop.deploy("await flow.do(count_of, {'a': 1, 'b': None}); " + looped("Hello") + "; await flow.do(mail, 'Bye')")
+    assert [encode_value(each.outline).hex() for each in entries_of(shop)[1:]] == [
+        "82a963616c6c5f73697465c4060000218490dfab6c65616e5f646967657374c408eefd361e9258bf33",
+        "81a963616c6c5f73697465c40a00023ea2d9465ad779cb",
+        "82a963616c6c5f73697465c4060002d754e678a96c656e6774685f6e73cf0002260ff9290000",
+    ]

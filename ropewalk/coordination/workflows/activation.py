@@ -51,7 +51,6 @@ from ropewalk.coordination.workflows.flow import (
 )
 from ropewalk.coordination.workflows.key_history import key_prefix
 from ropewalk.coordination.workflows.large_values import SMALL_BYTES_MAX, total_problem
-from ropewalk.coordination.workflows.lean_digests import lean_digest
 from ropewalk.coordination.workflows.limits import FAILURES_MAX, WORDS_CHARS_MAX
 from ropewalk.coordination.workflows.messages import (
     Activation,
@@ -599,7 +598,7 @@ class _Run:
             if ask := self._replay.asked.get(step):
                 fields["is_repeatable"] = what is not What.CHILD_STARTED and ask.is_repeatable
                 if not ask.begun:
-                    fields["call_site"], fields["lean_digest"] = ask.call_site, lean_digest(ask.what)
+                    fields["outline"] = ask.outline
             note = Note(
                 self._id, self._activation.number, what, step, value, digest, why, began_ns=self._activation.began_ns,
                 attempt=self._attempt, stamp=stamp, has_shared_number=self._has_shared_number, **fields,

@@ -13,11 +13,13 @@ from ropewalk.coordination.jobs.limits import QUEUE_NAME_CHARS_MAX
 from ropewalk.coordination.jobs.messages import Enqueue, Issued, JobEnded, StreamBegun
 from ropewalk.coordination.workflows.limits import RUN_ID_CHARS_MAX, WAIT_MAX_S
 from ropewalk.coordination.workflows.state import (
+    NO_OUTLINE,
     TIME_MAX_NS,
     Arrival,
     Entry,
     Holder,
     IncidentKind,
+    Outline,
     RunTerms,
     State,
     What,
@@ -256,10 +258,8 @@ class Note(msgspec.Struct, frozen=True, tag="workflow_note", omit_defaults=True,
     """Since version 13: this continuation's worker knows the `backlog`. One of release 0.8.0 doesn't."""
     is_repeatable: bool = False
     """Since version 14: see `Entry.repeatable`."""
-    call_site: bytes = b""
-    """Since version 15: see `Entry.call_site`."""
-    lean_digest: bytes = b""
-    """Since version 15: see `Entry.lean_digest`."""
+    outline: Outline = NO_OUTLINE
+    """Since version 15: see `Entry.outline`."""
 
 
 class Activation(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):

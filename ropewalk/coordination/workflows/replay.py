@@ -42,6 +42,7 @@ from ropewalk.coordination.workflows.state import (
     INTERRUPTED,
     JSON,
     LATER_ATTEMPT,
+    NO_OUTLINE,
     PAUSE_ENDED,
     TRIES_USED,
     WITH_UNDO,
@@ -318,8 +319,9 @@ class Replay:
                 if ask := self._found(entry):
                     ask.begun, ask.has_begun_directly = entry.number, entry.why == BEGUN_DIRECTLY
                     ask.had_undo = entry.what is What.BEGUN
-                    if entry.length_ns and (length := entry.length_ns.to_bytes(8)) != ask.fingerprint:
-                        self.changes.take_edit(ask, entry, length)
+                    length_ns = (entry.outline or NO_OUTLINE).length_ns
+                    if length_ns and length_ns.to_bytes(8) != ask.fingerprint:
+                        self.changes.take_edit(ask, entry, length_ns.to_bytes(8))
                     # An answer may come early. It is none to a step, or a sleep, that has the same name.
                     if entry.what is What.WAITING and (early := self._early.pop(entry.step, None)):
                         self._resolve(ask, early)
@@ -977,7 +979,7 @@ def _has_equal_arguments(ask: StepRequest, entry: Entry) -> bool:
     what = ask.what
     if not (isinstance(what, Do) and isinstance(what.function, Call)):
         return False
-    if (entry.lean_digest or entry.digest) == (lean_digest(what) or ask.fingerprint):
+    if ((entry.outline or NO_OUTLINE).lean_digest or entry.digest) == (lean_digest(what) or ask.fingerprint):
         return True
     return any(entry.digest == checksum(each)[:DIGEST_BYTES] for each in what.function.spellings())
 

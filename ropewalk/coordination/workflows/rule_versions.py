@@ -25,7 +25,7 @@ from ropewalk.coordination.workflows.messages import (
     StartWithOptions,
     Timer,
 )
-from ropewalk.coordination.workflows.state import What
+from ropewalk.coordination.workflows.state import NO_OUTLINE, What
 
 VERSION: Final = 15
 """The newest version of the rules."""
@@ -120,8 +120,8 @@ RUNS_MAY_BE_FORGOTTEN: Final = 14
 WORKFLOWS_HAVE_A_RETENTION: Final = 15
 """From this version, the settings can have a retention for each workflow. Earlier leaders have written none."""
 
-ENTRIES_HAVE_CALL_SITES: Final = 15
-"""From this version, an entry keeps its step's `call_site` and `lean_digest`, and the length of its sleep."""
+ENTRIES_HAVE_OUTLINES: Final = 15
+"""From this version, an entry keeps its step's `Outline`."""
 
 INCIDENTS_HAVE_NO_LIMIT: Final = 15
 """From this version, a run's id can have more than 100 incidents."""
@@ -138,8 +138,8 @@ ONE_FAILURE_IS_SINGULAR: Final = 15
 
 def as_of(command: Command | Timer | Message, version: int) -> Command | Timer | Message:
     """Return a command with the fields of versions 8 and later as a leader of `version` has treated them."""
-    if version < ENTRIES_HAVE_CALL_SITES and isinstance(command, Note):
-        command = msgspec.structs.replace(command, call_site=b"", lean_digest=b"")
+    if version < ENTRIES_HAVE_OUTLINES and isinstance(command, Note):
+        command = msgspec.structs.replace(command, outline=NO_OUTLINE)
     if version < RUNS_MAY_BE_DIRECT and isinstance(command, Start) and command.holder:
         command = msgspec.structs.replace(command, holder=msgspec.UNSET)
     if version < RERUNS_MAY_BE_CONDITIONAL and isinstance(command, Rerun):

@@ -14,10 +14,12 @@ from ropewalk.coordination.workflows import continuation, dispatch
 from ropewalk.coordination.workflows.limits import JOURNAL_PAGE_BYTES, JOURNAL_PAGE_MAX, WORKFLOWS_KEPT_S
 from ropewalk.coordination.workflows.messages import ENTRY, Forget, Reason, Refused, Summary
 from ropewalk.coordination.workflows.state import (
+    NO_OUTLINE,
     PARTITION,
     SLOTS,
     Arrival,
     Entry,
+    Outline,
     Partition,
     Past,
     QueuedRun,
@@ -147,9 +149,7 @@ def entry_writes(
     stamp: bytes = b"",
     arrival: Arrival | msgspec.UnsetType = msgspec.UNSET,
     is_repeatable: bool = False,
-    call_site: bytes = b"",
-    length_ns: int = 0,
-    lean_digest: bytes = b"",
+    outline: Outline = NO_OUTLINE,
     changes: Mapping[str, object] = {},
 ) -> Writes:
     """Return the writes for the next journal entry and the updated run."""
@@ -157,8 +157,7 @@ def entry_writes(
     key = entry_key(id_, slot or SLOTS.get(what) or str(number), step)
     entry = Entry(
         number, what, step, now_ns, value, digest, why, who, run.last, stamp or msgspec.UNSET, arrival,
-        is_repeatable or msgspec.UNSET, call_site or msgspec.UNSET, length_ns or msgspec.UNSET,
-        lean_digest or msgspec.UNSET,
+        is_repeatable or msgspec.UNSET, msgspec.UNSET if outline == NO_OUTLINE else outline,
     )  # fmt: skip
     return {key: entry, id_: msgspec.structs.replace(run, entries=number, last=key, changed_ns=now_ns, **changes)}
 

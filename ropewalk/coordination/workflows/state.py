@@ -92,6 +92,18 @@ Arrival = tuple[int, int, int]
 """A signal's place among those of its id: its run's number, its entry's or the last entry's number, and a serial."""
 
 
+class Outline(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
+    """The facts by which a replay judges a changed step or sleep: see `call_sites` and `lean_digests`."""
+
+    call_site: bytes = b""
+    length_ns: int = 0
+    lean_digest: bytes = b""
+
+
+NO_OUTLINE: Final = Outline()
+
+
+# With 15 fields or more, msgspec writes a longer header, and the digests of earlier logs would differ.
 class Entry(msgspec.Struct, frozen=True, tag="entry", gc=False):
     """An entry in a workflow run's journal. `number` is its position, starting at 1.
 
@@ -118,12 +130,8 @@ class Entry(msgspec.Struct, frozen=True, tag="entry", gc=False):
     """Set in a signal that is or was in the `backlog`, or was copied to a run together with such a one."""
     repeatable: bool | msgspec.UnsetType = msgspec.UNSET
     """Set since version 14 if the step is known to be no command, to be no child, and to have no undo."""
-    call_site: bytes | msgspec.UnsetType = msgspec.UNSET
-    """Set since version 15 in the first entries of a step without a key: see `call_sites`."""
-    length_ns: int | msgspec.UnsetType = msgspec.UNSET
-    """Set since version 15 in the beginning of a sleep."""
-    lean_digest: bytes | msgspec.UnsetType = msgspec.UNSET
-    """Set since version 15 in the first entries of a step whose arguments have empty fields: see `lean_digests`."""
+    outline: Outline | msgspec.UnsetType = msgspec.UNSET
+    """Set since version 15 in the first entries of a step."""
 
     def arrival_in(self, run_number: int) -> Arrival:
         """Return the arrival of a signal in the journal of the run with this number."""

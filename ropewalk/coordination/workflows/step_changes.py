@@ -92,8 +92,8 @@ class StepChanges:
         """Take note of an entry whose `recorded` fingerprint may differ: a sleep, a failure, or a migrated step."""
         if not ask.what.is_numbered:
             return
-        if ask.call_site and entry.call_site:
-            site, earlier = CallSite.decoded(ask.call_site), CallSite.decoded(entry.call_site)
+        if sites := _call_sites(ask, entry):
+            site, earlier = sites
             # Another branch may be taken on purpose, for another length.
             if site.is_other_call(earlier) and site.nesting is earlier.nesting is Nesting.NONE:
                 self._report(ask, _shifted(ask.name))
@@ -122,10 +122,17 @@ def _is_same_step(ask: StepRequest, entry: Entry) -> bool:
     """Return True if a step has a key, or is the call that has written the entry, and is in no loop."""
     if not ask.what.is_numbered:
         return True
-    if not (ask.call_site and entry.call_site):
+    if not (sites := _call_sites(ask, entry)):
         return False
-    site, earlier = CallSite.decoded(ask.call_site), CallSite.decoded(entry.call_site)
+    site, earlier = sites
     return site.is_same_call(earlier) and Nesting.LOOP not in (site.nesting, earlier.nesting)
+
+
+def _call_sites(ask: StepRequest, entry: Entry) -> tuple[CallSite, CallSite] | None:
+    """Return a step's call site in today's code and in its entry, if both are known."""
+    if ask.call_site and entry.outline and entry.outline.call_site:
+        return CallSite.decoded(ask.call_site), CallSite.decoded(entry.outline.call_site)
+    return None
 
 
 def _shifted(step: str) -> str:

@@ -7,7 +7,8 @@ import asyncio
 from typing import Any
 
 from ropewalk.coordination.workflows.flow import Call, Do, Wait
-from ropewalk.coordination.workflows.state import Entry, What
+from ropewalk.coordination.workflows.lean_digests import lean_digest
+from ropewalk.coordination.workflows.state import Entry, Outline, What
 
 
 class StepRequest:
@@ -74,6 +75,12 @@ class StepRequest:
     def arguments(self) -> object:
         """The positional and the named arguments."""
         return (self.args, self.what.kwargs) if isinstance(self.what, Do) else ()
+
+    @property
+    def outline(self) -> Outline:
+        """The facts that its first entries keep for later code."""
+        length_ns = self.what.wait_ns if isinstance(self.what, Wait) and self.what.is_sleep else 0
+        return Outline(self.call_site, length_ns, lean_digest(self.what))
 
     @property
     def is_new(self) -> bool:

@@ -162,11 +162,10 @@ def apply_note(
         changes["failed_step"] = command.failed_step
     if command.has_shared_number:
         changes["has_shared_number"] = True
-    length_ns = command.wait_ns if what is What.SLEEPING and version >= rules.ENTRIES_HAVE_CALL_SITES else 0
     writes = entry_writes(
         id_, run, what, now_ns, step=step, value=command.value, digest=command.digest, why=command.why, who=other,
-        slot=slot, stamp=command.stamp, is_repeatable=command.is_repeatable, call_site=command.call_site,
-        length_ns=length_ns, lean_digest=command.lean_digest, changes=changes,
+        slot=slot, stamp=command.stamp, is_repeatable=command.is_repeatable, outline=command.outline,
+        changes=changes,
     )  # fmt: skip
     if fetched:
         writes = {**fetched, **writes}
