@@ -171,3 +171,6 @@ REPEATS_SHARE_A_REFERENCE: Final = 14
 
 CARDS_MAY_NAME_THEIR_ACCOUNT: Final = 14
 """From this version, the issuer declines a card request that names another account than the card's."""
+
+DUPLICATES_MATCH_BY_FIELD_4: Final = 14
+"""From this version, a card message repeats an approved one if field 4 is equal, whatever their fees and rates."""

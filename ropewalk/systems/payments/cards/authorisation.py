@@ -26,7 +26,7 @@ from ropewalk.systems.payments.cards.named_accounts import names_other_account
 from ropewalk.systems.payments.cards.postings import Code, Entry, Made, Named, Purpose, transfer_id
 from ropewalk.systems.payments.cards.reasons import Reason
 from ropewalk.systems.payments.cards.state import Card, Programme, State
-from ropewalk.systems.payments.cards.stated_amounts import stated_rows
+from ropewalk.systems.payments.cards.stated_amounts import as_first_billed, stated_rows
 from ropewalk.systems.payments.ledger.guards import Room
 from ropewalk.systems.payments.ledger.layout import TransferFlags
 from ropewalk.systems.payments.ledger.statuses import TransferStatus
@@ -126,7 +126,7 @@ def authorise_all(state: State, cases: Sequence[Case], *, time_ns: int) -> list[
     means = _means(state, accounts, time_ns=time_ns)
     rulings = []
     for case in cases:
-        answer = answer_again(case, known)
+        answer = answer_again(_as_first_billed(state, case, known), known) if known else None
         ruling = Ruling(answer) if answer else _ruling(case, means, time_ns=time_ns)
         has_details = case.command.merchant or case.command.stated_minor is not UNSET
         if has_details and not answer and Reason(ruling.answer.reason).is_approval:
@@ -152,6 +152,10 @@ def _sent(state: State, cases: Sequence[Case], *, time_ns: int) -> Sequence[Case
         return cases
     names = iter(sent_all(state.ledger, stamped, time_ns=time_ns))
     return [case._replace(sent=next(names)) if case.command.stamp and case.named else case for case in cases]
+
+
+def _as_first_billed(state: State, case: Case, known: Mapping[int, Made]) -> Case:
+    return case if case.key is None else case._replace(command=as_first_billed(state, case.command, case.key, known))
 
 
 def _details(state: State, case: Case) -> Sequence[Entry]:

@@ -27,7 +27,7 @@ from ropewalk.systems.payments.cards.named_accounts import names_other_account
 from ropewalk.systems.payments.cards.postings import Code, Entry, Made, Purpose, transfer_id
 from ropewalk.systems.payments.cards.reasons import Reason
 from ropewalk.systems.payments.cards.state import Card, Programme, State
-from ropewalk.systems.payments.cards.stated_amounts import stated_rows
+from ropewalk.systems.payments.cards.stated_amounts import as_first_billed, stated_rows
 from ropewalk.systems.payments.ledger.layout import TransferFlags
 from ropewalk.systems.payments.ledger.statuses import TransferStatus
 from ropewalk.systems.payments.rule_versions import (
@@ -66,7 +66,7 @@ def complete(state: State, command: Complete, *, time_ns: int) -> Answer:
     if programme is not None:
         postings.create(state.ledger, name.pointers(programme.institution), time_ns=time_ns)
     known = postings.found(state.ledger, [transfer_id(purpose, key) for purpose in _PURPOSES])
-    again = _answer_again(command, key, known, rules=state.rules)
+    again = _answer_again(as_first_billed(state, command, key, known), key, known, rules=state.rules)
     if again is not None:
         return again
     if not name.own.is_current:

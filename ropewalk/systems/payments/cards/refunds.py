@@ -22,7 +22,7 @@ from ropewalk.systems.payments.cards.named_accounts import names_other_account
 from ropewalk.systems.payments.cards.postings import Code, Entry, Made, Purpose, transfer_id
 from ropewalk.systems.payments.cards.reasons import Reason
 from ropewalk.systems.payments.cards.state import Programme, State
-from ropewalk.systems.payments.cards.stated_amounts import stated_rows
+from ropewalk.systems.payments.cards.stated_amounts import as_first_billed, stated_rows
 
 _PURPOSES: Final = (Purpose.MOVEMENT, Purpose.REFUSAL, Purpose.UNDO)
 """The transfers to look up for a message."""
@@ -41,7 +41,7 @@ def refund(state: State, command: Refund, *, time_ns: int) -> Answer:
     key = name.first
     postings.create(state.ledger, name.pointers(programme.institution), time_ns=time_ns)
     known = postings.found(state.ledger, [transfer_id(purpose, key) for purpose in _PURPOSES])
-    again = _answer_again(command, key, known)
+    again = _answer_again(as_first_billed(state, command, key, known), key, known)
     if again is not None:
         return again
     if not name.own.is_current:

@@ -1,10 +1,14 @@
 """The amount in field 4 of each message that was billed for another amount, stored in a zero-amount transfer.
 
-A reversal repeats field 4, but it may omit the fee, flip its sign, or be converted at a later day's rate.
+A reversal repeats field 4, but it may omit the fee, flip its sign, or be converted at a later day's rate. A
+duplicate may arrive after the port has got another rule for fees.
 
 Pure:       no I/O, clock or randomness.
 Checked by: tests/systems/payments/cards/test_billing.py
 """
+
+from collections.abc import Mapping
+from typing import TypeVar
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -13,7 +17,9 @@ from ropewalk.systems.payments.cards import postings
 from ropewalk.systems.payments.cards.commands import Payment, Reverse
 from ropewalk.systems.payments.cards.postings import Entry, Made, Purpose, transfer_id
 from ropewalk.systems.payments.cards.state import State
-from ropewalk.systems.payments.rule_versions import CARD_TERMS_ARE_HONOURED
+from ropewalk.systems.payments.rule_versions import CARD_TERMS_ARE_HONOURED, DUPLICATES_MATCH_BY_FIELD_4
+
+_M = TypeVar("_M", bound=Payment | Reverse)
 
 
 def stated_rows(state: State, command: Payment, key: int, institution: int) -> list[Entry]:
@@ -23,8 +29,18 @@ def stated_rows(state: State, command: Payment, key: int, institution: int) -> l
     return [postings.index_entry(Purpose.STATED, key, institution, target=command.stated_minor)]
 
 
-def as_billed(state: State, command: Reverse, original: Made, key: int) -> Reverse:
-    """Return a reversal with the amount that its original was billed for, if both state the same in field 4."""
+def as_first_billed(state: State, command: _M, key: int, known: Mapping[int, Made]) -> _M:
+    """Return a message as `as_billed` does, if the `known` transfers show that one with its key was approved."""
+    first = known.get(transfer_id(Purpose.MOVEMENT, key))
+    return (
+        command
+        if first is None or state.rules < DUPLICATES_MATCH_BY_FIELD_4
+        else as_billed(state, command, first, key)
+    )
+
+
+def as_billed(state: State, command: _M, original: Made, key: int) -> _M:
+    """Return a message with the amount that its original was billed for, if both state the same in field 4."""
     if command.amount_minor == original.asked or state.rules < CARD_TERMS_ARE_HONOURED:
         return command
     rows = postings.found(state.ledger, [transfer_id(Purpose.STATED, key)]).values()

@@ -87,6 +87,16 @@ def test_a_fee_that_the_network_has_included_is_not_added() -> None:
     assert movement_of(message("0200", **FEE), KEY, includes_fee=True).amount_minor == 10_00
 
 
+@pytest.mark.parametrize("changes", [{}, {"f3": "200000"}, {"f38": "123456"}])
+@pytest.mark.parametrize(("rules", "code"), [(13, "94"), (14, "00")])
+def test_a_duplicate_is_known_after_the_rule_for_fees_has_changed(changes, rules: int, code: str) -> None:
+    issuer, advice = Issuer(rules), message("0220", **FEE, **changes)
+    assert issuer.send(advice) == "00"
+    spent, answer = issuer.spent, issuer.do(movement_of(advice, KEY, includes_fee=True))
+    assert (Reason(answer.reason).code, issuer.spent) == (code, spent)
+    assert issuer.send(advice | {"4": f"{9_99:012}"}) == "94"
+
+
 @pytest.mark.parametrize("fee", ["X00000250", "C00001001"])
 def test_an_invalid_fee_is_named(fee: str) -> None:
     with pytest.raises(Malformed, match="field 28"):
