@@ -183,3 +183,14 @@ def test_a_stored_manifest_is_read_with_or_without_a_salt() -> None:
     digest = sha256(b"scan").digest()
     assert Manifest.decode(digest * 2) == ([digest.hex()] * 2, b"")
     assert Manifest.decode(digest + b"0123456789abcdef") == ([digest.hex()], b"0123456789abcdef")
+
+
+def test_a_retry_of_a_new_large_file_gets_the_first_one_s_id() -> None:
+    async def main() -> None:
+        async with open_site() as site:
+            headers = WAIT | {"Content-Type": PDF, "Idempotency-Key": "scan-1"}
+            responses = [await site.http.post(f"{site.url}/fhir/Binary", content=SCAN, headers=headers) for _ in "12"]
+            assert [each.status_code for each in responses] == [HTTPStatus.CREATED] * 2
+            assert responses[0].headers["location"] == responses[1].headers["location"]
+
+    asyncio.run(main())
