@@ -31,6 +31,7 @@ from ropewalk.core.deduplication import DeduplicationWindow, Reply
 from ropewalk.core.event_feed import Feed
 from ropewalk.core.event_readers import restarted_cursors
 from ropewalk.core.logged_callers import join_callers
+from ropewalk.core.lsm.ordered_store import OrderedStore
 from ropewalk.core.machine import (
     KERNEL_RULES,
     LATER,
@@ -77,6 +78,7 @@ from ropewalk.core.mailbox import (
 )
 from ropewalk.core.partitioning import Topology
 from ropewalk.core.proposal import REUSED, SEALED, Evaluating, Proposal, ResultStore
+from ropewalk.core.recent_writes import GENERATION_KEYS, RecentWrites
 from ropewalk.core.reply_store import ReplyStore
 from ropewalk.core.result_digests import NOTED_WITHIN, ResultDigests
 from ropewalk.core.round_trip import UNWRITABLE
@@ -169,6 +171,10 @@ class Partition:
             machine.read_letters_from(self.aside)
         self._streaming = machine if isinstance(machine, Streaming) else None
         self._resharding = machine if isinstance(machine, Resharding) else None
+        self.is_rewriting = False
+        """True while a purge rewrites the stores."""
+        self._recent_writes: RecentWrites | None = None
+        self._watched: Sequence[OrderedStore] = ()
 
     @property
     def topology(self) -> Topology | None:
@@ -237,11 +243,27 @@ class Partition:
         if stored.record.kind is Kind.TERM:
             self.leader = stored.record.writer
             self._new_terms += 1
+            self._forget_writes()
         else:
             self._new_terms = 0
+            if self._recent_writes is not None:
+                self._recent_writes.end_record(self.applied)
         if stored.record.machine_version > self._version_applied:
             self._set_version(stored.record.machine_version)
         return replies
+
+    def recent_writes(self, store: OrderedStore, keys_max: int = GENERATION_KEYS) -> RecentWrites:
+        """Return the writes to the machine's store and to the replies since this was first called in the term."""
+        if self._recent_writes is None:
+            self._recent_writes, self._watched = RecentWrites(self.applied, keys_max), (store, self.replies.store)
+            for each in self._watched:
+                each.on_write = self._recent_writes.note
+        return self._recent_writes
+
+    def _forget_writes(self) -> None:
+        for store in self._watched:
+            store.on_write = None
+        self._recent_writes, self._watched = None, ()
 
     def _set_version(self, version: int) -> None:
         self._version_applied = version
@@ -332,10 +354,16 @@ class Partition:
 
     def rewrite(self) -> Iterator[object]:
         """Rewrite the ordered stores without deleted values, in steps. Records may be applied meanwhile."""
-        yield from self.replies.store.rewrite()
-        yield from self.aside.store.rewrite()
-        if isinstance(self.machine, Purgeable):
-            yield from self.machine.rewrite()
+        self.is_rewriting = True
+        try:
+            yield from self.replies.store.rewrite()
+            yield from self.aside.store.rewrite()
+            if isinstance(self.machine, Purgeable):
+                yield from self.machine.rewrite()
+        finally:
+            self.is_rewriting = False
+            # They include the keys of deleted rows.
+            self._forget_writes()
 
     def load(self, parts: Mapping[str, bytes | memoryview]) -> None:
         """Restore from a snapshot. The next record to admit is the one after its head.
@@ -354,6 +382,7 @@ class Partition:
 
     def _load_own(self, parts: Mapping[str, bytes | memoryview], saved: _Saved) -> None:
         """Restore everything but the machine from a snapshot."""
+        self._forget_writes()
         self._sessions.load(parts["sessions"])
         self.replies.load(parts)
         self.mailbox.load(parts["mailbox"])

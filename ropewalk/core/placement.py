@@ -10,8 +10,8 @@ partition's replicas stay spread over regions and machines. The partitions of on
 rounds that each double the number. A round includes those that don't exist yet, so a split moves no existing replica.
 
 Pure:       no I/O, clock or randomness.
-Promise:    each partition gets `replicas` nodes, or all if there are fewer; they are in as many regions, and then on
-            as many machines, as possible. A node that joins or leaves moves about its own share.
+Promise:    each partition gets at least `replicas` nodes, or all if there are fewer; they are in as many regions, and
+            then on as many machines, as possible. A node that joins or leaves moves about its own share.
 Not given:  equal load where regions differ in size, or partitions do. Nor safety: the chain decides which records
             count, wherever the replicas are.
 Checked by: tests/core/test_placement.py
@@ -41,11 +41,13 @@ class ServiceSize(msgspec.Struct, frozen=True):
     """A service's number of partitions. `homes` of them hold keys if it grew without moving keys, else 0.
 
     After an online split, `partitions` is still the number that it was created with, and `logs` counts all.
+    With `wants_single`, the node can run the commands of a single partition on a replica, and so should have one.
     """
 
     partitions: int
     homes: int = 0
     logs: int = 0
+    wants_single: bool = False
 
 
 class RosterEntry(msgspec.Struct, frozen=True):
@@ -86,7 +88,8 @@ def logs_of(roster: Roster, service: str, partitions: int) -> int:
 def place(roster: Roster, service: str, partitions: int) -> Mapping[str, Sequence[str]]:
     """Return the nodes that should have each partition of a service, by log name.
 
-    If the nodes' settings differ, the highest number of replicas counts.
+    If the nodes' settings differ, the highest number of replicas counts. A single partition is on all nodes if
+    all want it. Release 0.10.0 wants none, so during an upgrade all nodes still compute the same table.
     """
     nodes = nodes_of(roster, service, partitions)
     count, ends = logs_of(roster, service, partitions), [0, partitions]
@@ -94,7 +97,7 @@ def place(roster: Roster, service: str, partitions: int) -> Mapping[str, Sequenc
         ends.append(2 * ends[-1])
     logs = [log_name(service, number) for number in range(ends[-1])]
     replicas = max([entry.replicas for entry in nodes.values()], default=0)
-    if len(nodes) <= replicas:
+    if len(nodes) <= replicas or (count == 1 and all(each.services[service].wants_single for each in nodes.values())):
         return dict.fromkeys(logs[:count], sorted(nodes))
     regions = {entry.region for entry in nodes.values()}
     machines = {(entry.region, entry.machine) for entry in nodes.values()}

@@ -16,7 +16,7 @@ Not given:  that a command runs only once. If its record doesn't count, a retry 
 Checked by: tests/app/test_calls.py, tests/app/test_simulation.py, tests/testing/canaries/test_apps.py
 """
 
-from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from functools import partial
 from itertools import chain
@@ -296,23 +296,17 @@ class Proposal:
         evaluation.check_reads()
         return len(recorded) - before + len(self.waiters)
 
-    def are_new(self, requests: Sequence[Request]) -> bool:
-        """Return True if none of these requests can be a retry."""
-        ids = [each.id for each in requests if each.id != NO_ID]
-        return (
-            RekeyedRequest not in map(type, requests)
-            and len(set(ids)) == len(ids)
-            and self._own.keys().isdisjoint(ids)
-            and self._unapplied.keys().isdisjoint(ids)
-            and not self._replies.store.get_all(ids)
-        )
+    def unapplied_ids(self, ids: Collection[bytes]) -> set[bytes]:
+        """Return those of some request ids that this record or an unapplied one before it has used."""
+        return (self._own.keys() & ids) | (self._unapplied.keys() & ids)
 
-    def add_answered(self, requests: Sequence[Request], summaries: Sequence[bytes], replies: Sequence[bytes]) -> None:
-        """Add requests that `are_new`, and whose results the evaluation has just taken without running them."""
-        own, recorded = self._own, self.requests
-        for request, summary, reply in zip(requests, summaries, replies, strict=True):
-            own[request.id] = summary, reply
-            recorded.append(attributed(Request(request.id, summary), request.caller))
+    def add_answered(self, request: Request, summary: bytes, reply: bytes) -> None:
+        """Add a request that is no retry, and whose results the evaluation has just taken without running it."""
+        request_id, caller = request.id, request.caller
+        self._own[request_id] = summary, reply
+        self.requests.append(
+            Request(request_id, summary) if caller is None else AttributedRequest(request_id, summary, caller)
+        )
 
     @property
     def waiting(self) -> WaitingEvaluation:

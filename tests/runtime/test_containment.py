@@ -9,7 +9,7 @@ from ropewalk.core.trace_context import Traces
 from ropewalk.observability.containment import CONTAINED
 from ropewalk.observability.metrics import PartitionMetrics
 from ropewalk.observability.traces import TRACER
-from ropewalk.runtime.partition import inbox, leader
+from ropewalk.runtime.partition import calls, inbox, leader
 from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
 from tests.runtime.partition.test_leader import seconds_pass
@@ -18,7 +18,7 @@ from tests.spans import collected
 PLACES = [
     None,
     (leader, "record_steps"),
-    (leader, "traces_of"),
+    (calls.CallQueue, "traces_of"),
     (inbox, "begin_messages"),
     (PartitionMetrics, "measure"),
     (Traces, "_context_of"),

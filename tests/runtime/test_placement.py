@@ -81,7 +81,7 @@ async def cluster(count, service=SERVICE, **options):
     async with open_tasks() as tasks:
         nodes = Nodes(tasks, service, options)
         await nodes.start(*range(count))
-        await nodes.settle(copies=min(count, options.get("placement", Placement()).replicas))
+        await nodes.settle(copies=min(count, options.get("placement", Placement()).replicas or 3))
         yield nodes
         await nodes.stop(*nodes.running)
 

@@ -119,6 +119,9 @@ class OrderedStore(StoreReader):
 
     _flushes: list[Flush]
 
+    on_write: Callable[[Sequence[bytes]], None] | None = None
+    """A function that gets the keys of each `put` and `put_all`."""
+
     def __init__(
         self,
         files: Files | None = None,
@@ -164,6 +167,8 @@ class OrderedStore(StoreReader):
 
     def put(self, key: bytes, value: bytes) -> None:
         """Write a value; an empty one deletes the key. Raises NotAccepted if the disk has long been full."""
+        if self.on_write is not None:
+            self.on_write((key,))
         self._memtable.rows[key] = value
         if not value:
             self._drop_needless_tombstone(key)
@@ -179,6 +184,8 @@ class OrderedStore(StoreReader):
 
     def put_all(self, keys_and_values: Sequence[bytes]) -> None:
         """Write many values, as `put` does, from a list in which keys and values alternate."""
+        if self.on_write is not None:
+            self.on_write(keys_and_values[::2])
         alternating = iter(keys_and_values)
         self._memtable.rows.update(zip(alternating, alternating, strict=True))
         if not all(keys_and_values):

@@ -80,7 +80,7 @@ class DirectCommands:
         self._linger = Linger()
         self._timer: asyncio.TimerHandle | None = None
         self.unanswered = 0
-        self._callers = self._remote_leaders = 0
+        self.callers = self._remote_leaders = 0
         """The recent peaks of the requests in progress, and of the remote leaders that one submission reached."""
         self._enough = 0.0
         self._untraced = _UNTRACED_REQUESTS
@@ -88,7 +88,7 @@ class DirectCommands:
     def add(self, request: DirectRequest) -> None:
         """Submit a complete request together with the others of this turn, or under load of the next few."""
         if not self._arrived:
-            if self._remote_leaders and self.unanswered and (wait_s := self._linger.seconds(self._callers)):
+            if self._remote_leaders and self.unanswered and (wait_s := self._linger.seconds(self.callers)):
                 self._timer = self._loop.call_later(wait_s * _LINGERS, self._submit, context=self._context)
             else:
                 self._loop.call_soon(self._submit, context=self._context)
@@ -102,7 +102,7 @@ class DirectCommands:
         arrived, self._arrived, self._timer = self._arrived, [], None
         self._untraced += len(arrived)
         # If one record has answered all callers, the first to return are still a part of the crowd.
-        callers = max(self._callers, self.unanswered + len(arrived))
+        callers = max(self.callers, self.unanswered + len(arrived))
         may_trace = callers < _CROWD or self._untraced >= _UNTRACED_REQUESTS
         if may_trace and (samples := arrived[-1].route.samples) is not None and samples.is_due:
             traced, self._untraced = arrived.pop(), 0
@@ -145,9 +145,9 @@ class DirectCommands:
         for ready in (*batches.values(), *(query_batches(self, queries) if queries else ())):
             if ready.received:
                 remote_leaders += ready.submit()
-        self._callers = max(self.unanswered, self._callers * 3 // 4)
+        self.callers = max(self.unanswered, self.callers * 3 // 4)
         self._remote_leaders = max(remote_leaders, self._remote_leaders * 7 // 8)
-        self._enough = min(self._callers * _GATHERED_SHARE, self._remote_leaders * _RPC_REQUESTS)
+        self._enough = min(self.callers * _GATHERED_SHARE, self._remote_leaders * _RPC_REQUESTS)
 
 
 class _CommandBatch(DirectBatch, msgspec.Struct):

@@ -32,7 +32,9 @@ from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority
 from ropewalk.observability.span_recorder import Sampler, note_request
 from ropewalk.observability.trace_buffer import SLOW_NS
 from ropewalk.runtime.calls.dispatch import Dispatch, Rerouting
+from ropewalk.runtime.calls.placed_partition import relief_of
 from ropewalk.runtime.calls.read_dispatch import ReadDispatch, ReadRerouting
+from ropewalk.runtime.partition.relief import CROWD
 from ropewalk.runtime.service.arguments import as_logged_caller
 from ropewalk.runtime.service.guard import Guard
 from ropewalk.runtime.service.handles import PartitionHandle, ServiceHandle
@@ -211,6 +213,8 @@ class BatchOwner(Protocol):
     """The source of a server's batches, which counts their `unanswered` requests."""
 
     unanswered: int
+    callers: int
+    """The recent peak of the requests in progress."""
     start_task: Callable[[Coroutine[Any, Any, Any]], "asyncio.Task[Any]"]
 
 
@@ -244,8 +248,25 @@ class DirectBatch(msgspec.Struct):
             self.scope.update(self.terms.scope)
             guard.open_requests[id(self.scope)] = self.scope, abort
         self.owner.unanswered += len(self.received)
-        dispatch.submit(self.routed)
+        if delay_s := self._delay_s():
+            asyncio.get_running_loop().call_later(delay_s, self._submit_late, dispatch)
+        else:
+            dispatch.submit(self.routed)
         return dispatch.remote_leaders
+
+    def _delay_s(self) -> float:
+        """Return how long the requests give way to those of followers: see `runtime.partition.relief`."""
+        if self.owner.callers < CROWD or self.terms.priority is Priority.CRITICAL:
+            return 0.0
+        relief = relief_of(self.received[0].route.node.partitions)
+        return 0.0 if relief is None else min(relief.delay_s(), self.terms.deadline_s / 10)
+
+    def _submit_late(self, dispatch: Dispatch | ReadDispatch) -> None:
+        if self.aborted is None:
+            dispatch.submit(self.routed)
+            return
+        for partition, numbers in self.routed.items():
+            self._respond(partition, [(number, self.aborted) for number in numbers])
 
     def _dispatch(self) -> Dispatch | ReadDispatch:
         """Return the dispatch of the requests, which reports to `_respond`."""

@@ -108,6 +108,7 @@ class Admission:
         self.limit = float(ceiling)
         self.refused = dict.fromkeys(Priority, 0)
         self._ceiling = ceiling
+        self._floor = float(min(ADMISSION_FLOOR, ceiling))
         self._target_s = target_s
         self._parts = dict(_WHOLE)
         self._best_refused: Priority | None = None
@@ -120,6 +121,11 @@ class Admission:
         if now_s < self._settles_at_s:
             return State.SETTLING
         return State.PRESSED if self._is_pressed else State.FREE
+
+    def share_among(self, processes: int) -> None:
+        """Keep the limit at or above the floor for each of so many processes that do the work of their calls."""
+        self._floor = float(min(ADMISSION_FLOOR * processes, self._ceiling))
+        self.limit = max(self.limit, self._floor)
 
     def part_of(self, priority: Priority) -> int:
         """Return the limit on in-flight requests for calls of this priority."""
@@ -165,7 +171,3 @@ class Admission:
             else:
                 self._parts[priority] = min(_WHOLE[priority], part + ADMISSION_PART_STEP)
         self._best_refused = None
-
-    @property
-    def _floor(self) -> float:
-        return float(min(ADMISSION_FLOOR, self._ceiling))

@@ -175,7 +175,10 @@ class Inspect(LeaderRequest, frozen=True):
 
 
 class Where(LeaderRequest, frozen=True):
-    """A request for the leader's current position."""
+    """A request for the leader's current position. A `follower` may say how many `readers` wait for it."""
+
+    follower: bytes = b""
+    readers: int = 0
 
 
 class Ping(LeaderRequest, frozen=True):
@@ -227,6 +230,8 @@ class LeaderResponse(msgspec.Struct, frozen=True):
     leader: bytes = b""
     takes_batches: bool = False
     takes_each: bool = False
+    attempts_from: bytes = b""
+    """The checksum of the code whose attempts this leader takes, if any: see `runtime.calls.offloading`."""
 
 
 RESPONSES: Final = msgspec.msgpack.Decoder(LeaderResponse)

@@ -23,6 +23,7 @@ from ropewalk.errors import NotAccepted
 from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority
 from ropewalk.runtime.calls.remote_partition import RemoteEventWatch, RemotePartition
 from ropewalk.runtime.partition.local import LocalPartition
+from ropewalk.runtime.partition.relief import LeaderRelief
 from ropewalk.runtime.partition.writer import Identity
 from ropewalk.runtime.service.arguments import (
     as_delivery,
@@ -285,6 +286,12 @@ def remote_leader_of(handle: PartitionHandle) -> RemotePartition | None:
     if (replica := replica_of(handle)) is not None:
         leader = replica.plain_leader
     return leader if isinstance(leader, RemotePartition) else None
+
+
+def relief_of(partitions: Sequence[PartitionHandle]) -> LeaderRelief | None:
+    """Return the relief of a service's only partition, if this process leads it and followers can do its work."""
+    replica = replica_of(partitions[0]) if len(partitions) == 1 else None
+    return replica.relief if replica is not None and replica.leads else None
 
 
 def replica_of(handle: PartitionHandle) -> LocalPartition | None:

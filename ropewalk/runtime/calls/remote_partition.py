@@ -42,6 +42,7 @@ from ropewalk.net.rpc_connection import RpcConnection, RpcOutcome, resolve
 from ropewalk.observability.rpc_metrics import RPC_COUNTS
 from ropewalk.observability.traces import contexts_of
 from ropewalk.runtime.calls import leader_protocol as wire
+from ropewalk.runtime.calls.overload_window import OverloadWindow
 from ropewalk.runtime.calls.remote_snapshots import read_remote_snapshot
 from ropewalk.runtime.service.handles import Answers, FeedPage, ReadAnswer, ReadOutcome, separate_reads
 from ropewalk.storage.ports.read_levels import ANY_STALENESS, STRONG, AtLeast, ReadLevel, Stale, Strong
@@ -116,6 +117,8 @@ class BatchCodec(msgspec.Struct, frozen=True):
 
     encode: Callable[[wire.SubmitEach], bytes]
     decode: Callable[[msgspec.Raw], list[Answers | bytes]]
+    spans: Sequence[bytes] = ()
+    """The trace context of each request, if any has one. Its retries carry it too."""
 
 
 PLAIN_CODEC: Final = BatchCodec(wire.encode, _OUTCOMES.decode)
@@ -143,6 +146,7 @@ class RemotePartition:
         self.missed: Callable[[], None] = _do_nothing
         self.gate: ForwardingGate | None = None
         """Set while an app's releases overlap: see `ropewalk.runtime.cluster.traffic`."""
+        self.readers = 0
         self._log_name = log_name
         self._switchboard = switchboard
         self._direct = switchboard if isinstance(switchboard, DirectRpcTransport) else None
@@ -160,6 +164,7 @@ class RemotePartition:
         self._shared_polls: dict[wire.ReadEvents, asyncio.Future[FeedPage | None]] = {}
         self._id_prefix, self._numbers = os.urandom(wire.ID_BYTES), count()
         self._submitting = 0
+        self._window = OverloadWindow()
         self._is_closed = False
         self._batches: tuple[bytes, RequestBatcher] | None = None
         """The id of the last leader that took batches, and the batcher of the calls to it."""
@@ -223,18 +228,60 @@ class RemotePartition:
 
         `on_outcomes` later gets the requests' `numbers` and outcomes. Only an RPC without a connection needs a task.
         """
-        if self.gate is not None:
-            return False
-        leader, is_traced = self._leader, trace.get_current_span() is not trace.INVALID_SPAN
-        if self._takes_each != leader or deadline_s < _ATTEMPT_S + _HOP_S or is_traced or self._is_stalled():
+        if not self._can_send_each(deadline_s) or trace.get_current_span() is not trace.INVALID_SPAN:
             return False
         is_large = len(requests) > BATCH_REQUESTS_MAX or sum(map(len, map(_COMMAND, requests))) > BATCH_BYTES_MAX
         if is_large and (half := len(requests) // 2):
             for part in slice(half), slice(half, None):
                 self.send_each(requests[part], numbers[part], deadline_s, priority, on_outcomes, start_task)
             return True
-        self._send_together(requests, numbers, deadline_s, priority, leader, on_outcomes, start_task)
+        self._send_admitted(requests, numbers, deadline_s, priority, on_outcomes, start_task)
         return True
+
+    def _can_send_each(self, deadline_s: float) -> bool:
+        is_taken = self.gate is None and self._takes_each == self._leader
+        return is_taken and deadline_s >= _ATTEMPT_S + _HOP_S and not self._is_stalled()
+
+    def _send_admitted(
+        self,
+        requests: Sequence[Request],
+        numbers: Sequence[int],
+        deadline_s: float,
+        priority: Priority,
+        on_outcomes: OnOutcomes,
+        start_task: StartTask,
+        span: bytes = b"",
+    ) -> None:
+        """Forward the requests that the leader may have room for, and refuse the others."""
+        loop, window = asyncio.get_running_loop(), self._window
+
+        def receive(answered: Sequence[int], outcomes: Sequence[Answers | NotAccepted | Retry]) -> None:
+            if NotAccepted in map(type, outcomes):
+                refusals = [each for each in outcomes if isinstance(each, NotAccepted)]
+                window.note_refusals(refusals[0], len(refusals), priority, loop.time())
+            window.unanswered -= len(answered)
+            on_outcomes(answered, outcomes)
+
+        if (admitted := window.admit(len(requests), priority, loop.time())) < len(requests):
+            refusal = NotAccepted(str(window.refusal), retry_after_s=window.refusal.retry_after_s)
+            loop.call_soon(on_outcomes, numbers[admitted:], [refusal] * (len(requests) - admitted))
+            requests, numbers = requests[:admitted], numbers[:admitted]
+        if admitted:
+            self._forward(requests, numbers, deadline_s, priority, receive, start_task, span)
+
+    def _forward(
+        self,
+        requests: Sequence[Request],
+        numbers: Sequence[int],
+        deadline_s: float,
+        priority: Priority,
+        on_outcomes: OnOutcomes,
+        start_task: StartTask,
+        span: bytes,
+    ) -> None:
+        """Send admitted requests. Only a subclass gets any with the context of a `span`."""
+        del span
+        self._send_together(requests, numbers, deadline_s, priority, self._leader, on_outcomes, start_task)
 
     def _send_together(
         self,
@@ -265,12 +312,19 @@ class RemotePartition:
                     return
             for index, sent in enumerate(outcomes):
                 if sent is response or type(sent) is bytes:
-                    question = _submission([requests[index]], deadline_s, priority, b"", batch.call_id(index), leader)
+                    span, call_id = codec.spans[index] if codec.spans else b"", batch.call_id(index)
+                    question = _submission([requests[index]], deadline_s, priority, span, call_id, leader)
                     outcomes[index] = partial(self._retry, question, sent)
             on_outcomes(numbers, outcomes)
 
-        if not self._call(encoded := codec.encode(batch), _ATTEMPT_S, leader, receive):
-            start_task(self._exchange_for_others(encoded, leader, receive))
+        self._request(codec.encode(batch), leader, receive, start_task)
+
+    def _request(
+        self, request: bytes, leader: bytes, receive: Callable[[bytes | RopewalkError], None], start_task: StartTask
+    ) -> None:
+        """Make one attempt of an RPC for several callers. Only one without a connection needs a task."""
+        if not self._call(request, _ATTEMPT_S, leader, receive):
+            start_task(self._exchange_for_others(request, leader, receive))
 
     async def _exchange_for_others(
         self, request: bytes, leader: bytes, receive: Callable[[bytes | RopewalkError], None]
@@ -455,7 +509,7 @@ class RemotePartition:
 
     async def position(self) -> Position:
         """Return a log position that includes every write acknowledged before this call."""
-        return Position(await self._ask(wire.Where(), int))
+        return Position(await self._ask(wire.Where(self._id_prefix, self.readers), int))
 
     async def read_snapshot(
         self, look: Callable[[Callable[[bytes], bytes], int], T], *, level: ReadLevel = ANY_STALENESS

@@ -92,6 +92,7 @@ class RpcServer:
         self._outcomes: dict[bytes, Sequence[asyncio.Future[Answers]]] = {}
         """The outcomes of each `SubmitEach` that is in progress or cached, for requests that are retried alone."""
         self._takes_each = isinstance(partition, LocalPartition)
+        self._attempts_from = b""
         self._queries: dict[bytes, asyncio.Future[bytes | None]] = {}
         """The responses of the queries in progress and of recent slow ones, by id. None means cancelled."""
         self._unfinished: dict[bytes, UnfinishedRead] = {}
@@ -399,7 +400,7 @@ class RpcServer:
     def _returned(self, value: object, raised: wire.RaisedError | None = None) -> bytes:
         encoded = msgspec.Raw(wire.encode(value))
         return wire.encode(
-            wire.LeaderResponse(encoded, raised, self._id, takes_batches=True, takes_each=self._takes_each)
+            wire.LeaderResponse(encoded, raised, self._id, True, self._takes_each, self._attempts_from)
         )
 
     def _raised(self, error: BaseException) -> bytes:
@@ -471,7 +472,10 @@ async def _answered(partition: PartitionHandle, asked: wire.LeaderRequest) -> ob
             if name not in INSPECTIONS:
                 raise Rejected(f"Its leader does not offer {name}. Give all nodes the same release and settings.")
             return await INSPECTIONS[name](cast(LocalPartition, partition), question)
-        case wire.Where():
+        case wire.Where(follower, readers):
+            if readers and isinstance(partition, LocalPartition) and partition.relief is not None:
+                # Its commands are counted apart.
+                partition.relief.note_follower(follower + b"r", readers)
             return await partition.position()
         case _:
             return None

@@ -24,6 +24,7 @@ from ropewalk.core.placement import REPLICAS, Roster, RosterEntry, ServiceSize, 
 from ropewalk.core.replica_moves import ADDED_AT_ONCE, MovePlanner, Moves, ReplicaReport
 from ropewalk.errors import NotAccepted, Rejected, RopewalkError, invalid
 from ropewalk.host.tasks import is_set_within
+from ropewalk.runtime.calls.offloading import TO_FOLLOWERS
 from ropewalk.runtime.calls.placed_partition import PlacedPartition
 from ropewalk.runtime.cluster.balancer import BALANCE_S, Balancer
 from ropewalk.runtime.cluster.membership import BUSY_S, Member, Membership, merge_workers
@@ -59,16 +60,17 @@ class Placement(msgspec.Struct, frozen=True):
     """The settings by which the nodes of a cluster share out partitions.
 
     Each partition is on `replicas` nodes, in different regions and on different machines as far as possible.
-    `machine` is by default the host's name. A node that is silent for `replace_after_s` seconds is replaced.
+    By default that is three nodes, or all for an app with one partition. `machine` is by default the host's name.
+    A node that is silent for `replace_after_s` seconds is replaced.
     """
 
-    replicas: int = REPLICAS
+    replicas: int | None = None
     region: str = ""
     machine: str = ""
     replace_after_s: float = REPLACE_AFTER_S
 
     def __post_init__(self) -> None:
-        if type(self.replicas) is not int or self.replicas < 1:
+        if self.replicas is not None and (type(self.replicas) is not int or self.replicas < 1):
             raise invalid("replicas", self.replicas, "a whole number from 1")
         if not isinstance(self.replace_after_s, int | float) or not 1 <= self.replace_after_s <= 10**9:
             raise invalid("replace_after_s", self.replace_after_s, "at least 1 second")
@@ -87,6 +89,7 @@ class ReplicaMover:
         balancer: Balancer,
     ) -> None:
         self._engine, self._replicas, self._settings = engine, replicas, settings
+        self._copies = settings.replicas or REPLICAS
         self._membership, self._rpc, self._balancer = membership, rpc, balancer
         self._planner = MovePlanner(rpc.node_name, replace_after_ns=round(settings.replace_after_s * 1e9))
         self._now_s = asyncio.get_running_loop().time
@@ -132,12 +135,12 @@ class ReplicaMover:
         """
         name, numbers = self._rpc.node_name, range(logs_of(self.roster, service.name, service.partitions))
         others = {*nodes_of(self.roster, service.name, service.partitions)} - {name}
-        if len(others) >= self._settings.replicas and name not in self.roster:
+        if len(others) >= self._copies and name not in self.roster:
             # It may replace a node that is lost, but still in the roster.
             if self._running is None:
                 self._running = await self._membership.members(wait_s=BUSY_S)
             others &= {member.node or member.name for member in self._running}
-        if len(others) < self._settings.replicas and not self.is_emptied:
+        if len(others) < self._copies and not self.is_emptied:
             return range(await self._count_written(service, at_least=len(numbers)))
         placed = place(self.roster, service.name, service.partitions)
         return [
@@ -154,11 +157,16 @@ class ReplicaMover:
                 logs += 1
         return logs
 
+    def add_service(self, service: Service, homes: int) -> None:
+        """Put a service that has started into this node's next roster entry."""
+        wants_single = self._settings.replicas is None and TO_FOLLOWERS.of(service) is not None
+        self.services[service.name] = ServiceSize(service.partitions, homes, wants_single=wants_single)
+
     def share_of(self, service: Service) -> int:
         """Return about how many replicas of a service this node gets."""
         nodes = {*nodes_of(self.roster, service.name, service.partitions), self._rpc.node_name}
         logs = logs_of(self.roster, service.name, service.partitions)
-        return math.ceil(logs * self._settings.replicas / len(nodes))
+        return math.ceil(logs * self._copies / len(nodes))
 
     def borrow(self, service: str, logs: Sequence[str]) -> None:
         """Set the replicas that this node adds for a deploy, beyond its share. They become surplus ones."""
@@ -284,7 +292,7 @@ class ReplicaMover:
     def _is_small(self) -> bool:
         """True if every node has every partition, so that there is no need to look at the others."""
         nodes = [entry for entry in self.roster.values() if not entry.is_emptied]
-        return len(nodes) <= self._settings.replicas and not self.is_emptied and not self.moves.surplus
+        return len(nodes) <= self._copies and not self.is_emptied and not self.moves.surplus
 
     @property
     def _heartbeat_s(self) -> float:
@@ -303,7 +311,7 @@ class ReplicaMover:
             dict(self.services),
             self._membership.describe().region,
             settings.machine or socket.gethostname(),
-            settings.replicas,
+            self._copies,
             self.is_emptied,
             0 if stored is None else stored.heartbeat,
             reads_pipelined_logs=True,

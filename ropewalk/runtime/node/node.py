@@ -25,7 +25,7 @@ from ropewalk.core.logged_callers import attributed
 from ropewalk.core.machine import NO_ID, Growing, Request
 from ropewalk.core.mailbox import Retention
 from ropewalk.core.partitioning import Partitioning, partition_of
-from ropewalk.core.placement import ServiceSize, logs_of
+from ropewalk.core.placement import logs_of
 from ropewalk.core.site_messages import REFUSED, check_seen
 from ropewalk.errors import NotDeterministic, OutcomeUnknown, Rejected, RopewalkError, invalid, sentence
 from ropewalk.host.capacity import descriptor_warnings, disk_warnings
@@ -36,7 +36,6 @@ from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority
 from ropewalk.net.rpc import ListeningRpcTransport, RpcTransport
 from ropewalk.runtime.calls.event_readers import pass_on_readers, reader_findings
 from ropewalk.runtime.calls.placed_partition import PlacedPartition, replica_of
-from ropewalk.runtime.calls.rpc_server import RpcServer
 from ropewalk.runtime.clocks.clock_watch import ClockWatch
 from ropewalk.runtime.clocks.guarded_clock import GuardedClock, guarded
 from ropewalk.runtime.cluster import Cluster, Placement
@@ -88,7 +87,6 @@ from ropewalk.runtime.service.extensions import (
     PROCESS_TASK,
     READ_DECIDED,
     RELEASE_TIMERS,
-    RPC_SERVER,
     SITE,
     WHILE_OPEN,
 )
@@ -421,7 +419,7 @@ class _Process:
             self._growths.append(Growth(service.name, self.replicas, self.cluster, self._serve_workers))
         if mover is not None:
             node.homes = node.homes or mover.homes_of(service)
-            mover.services[service.name] = ServiceSize(service.partitions, node.homes)
+            mover.add_service(service, node.homes)
         if (note_backup := NOTE_BACKUP.of(service)) is not None:
             self.cluster.backup_notes.append(partial(note_backup, node))
         self.cluster.purger.inventories[service.name] = INVENTORY.of(service)
@@ -440,8 +438,7 @@ class _Process:
     async def _serve_workers(self, partition: LocalPartition) -> None:
         """Have a partition that no other process can lead answer the other workers, in any state."""
         if self.cluster.worker is not None and not self._has_shared_logs:
-            server_type = RPC_SERVER.of(self.replicas.services[partition.identity.service]) or RpcServer
-            server = server_type(partition, self.nodes)
+            server = self.replicas.rpc_server(self.replicas.services[partition.identity.service], partition)
             await self._stack.enter_async_context(server.reachable(self.cluster.worker.rpc))
 
     def supervisors(self) -> Iterator[Coroutine[object, object, None]]:

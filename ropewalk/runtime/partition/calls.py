@@ -32,7 +32,7 @@ from ropewalk.errors import Failed, InvalidResult, NotAccepted, OutcomeUnknown, 
 from ropewalk.net.disconnects import CALLER, ClientConnection
 from ropewalk.net.resilience.admission import Admission, Priority, State
 from ropewalk.net.resilience.limits import ADMISSION_TARGET_S
-from ropewalk.observability.traces import CONTEXTS_ONLY, contexts_of, is_tracing
+from ropewalk.observability.traces import CONTEXTS_ONLY, Step, contexts_of, is_tracing
 from ropewalk.runtime.partition.checkpoints import LogHold
 from ropewalk.runtime.partition.group_commit import PEAK_MAX
 from ropewalk.runtime.service.arguments import as_logged_caller
@@ -360,6 +360,24 @@ class CallQueue:
         apply_s = max(limits.BATCH_APPLY_S, min(append_s, limits.BATCH_APPLY_MAX_S))
         self._paced_requests = apply_s / self._apply_each_s
 
+    def traces_of(self, calls: Sequence[Call]) -> Sequence[Traced]:
+        """Return the trace contexts of the requests in one record of these calls."""
+        # Whether somebody traces is asked last: without a provider OpenTelemetry reads the environment each time.
+        if not [call for call in calls if call.span is not trace.INVALID_SPAN] or not (
+            CONTEXTS_ONLY.get() or is_tracing()
+        ):
+            return ()
+        contexts = contexts_of([call.span for call in calls])
+        first, runs = 1, []
+        for call, context in zip(calls, contexts, strict=True):
+            if context and call.requests:
+                runs.append(Traced(first, len(call.requests), context))
+            first += len(call.requests)
+        return runs
+
+    def note_steps(self, calls: Sequence[Call], steps: Sequence[Step]) -> None:
+        """Take the times of a record whose calls were just answered. Only a subclass passes them on."""
+
     def expire(self) -> None:
         """Fail the calls past their deadline: queued ones with NotAccepted, those in flight with OutcomeUnknown."""
         self._expire(
@@ -464,19 +482,3 @@ def settle_all(
             call.settle(own, position, errors)
         elif not call.answers.done():
             call.answers.set_result(Answers(own, position))
-
-
-def traces_of(calls: Sequence[Call]) -> Sequence[Traced]:
-    """Return the trace contexts of the requests in one record of these calls."""
-    # Whether somebody traces is asked last: without a provider OpenTelemetry reads the environment each time.
-    if not [call for call in calls if call.span is not trace.INVALID_SPAN] or not (
-        CONTEXTS_ONLY.get() or is_tracing()
-    ):
-        return ()
-    contexts = contexts_of([call.span for call in calls])
-    first, runs = 1, []
-    for call, context in zip(calls, contexts, strict=True):
-        if context and call.requests:
-            runs.append(Traced(first, len(call.requests), context))
-        first += len(call.requests)
-    return runs

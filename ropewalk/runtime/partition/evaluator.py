@@ -15,7 +15,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from contextvars import copy_context
 from itertools import accumulate
-from typing import Final, Protocol, runtime_checkable
+from typing import Final
 
 from ropewalk.core.partition import Partition
 from ropewalk.core.proposal import Proposal
@@ -28,15 +28,8 @@ _AHEAD_AFTER_S: Final = 0.001
 """How long calls gather before they run ahead. Meanwhile the append is sent, and a fast one ends."""
 
 
-@runtime_checkable
-class Sequencing(Protocol):
-    """A machine that decides itself in which order, and at which times, its leader runs calls."""
-
-    def sequencer(
-        self, partition: Partition, bounds: Bounds, *, arrived: asyncio.Event, time_ns: Callable[[], int]
-    ) -> "tuple[CallQueue, Evaluator]":
-        """Return the queue and the evaluator of a new leader, whose clock is `time_ns`."""
-        ...
+Sequencer = Callable[[Partition, Bounds, asyncio.Event, Callable[[], int]], "tuple[CallQueue, Evaluator]"]
+"""A function that returns a leader's queue and evaluator, given the event that wakes the leader, and its clock."""
 
 
 class Evaluator:

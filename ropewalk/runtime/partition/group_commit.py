@@ -40,7 +40,7 @@ class GroupCommit:
         *,
         waiting: Callable[[], int],
         is_urgent: Callable[[], bool],
-        peak_max: int = PEAK_MAX,
+        peak_max: Callable[[], int] = lambda: PEAK_MAX,
     ) -> None:
         self._arrived, self._waiting, self._is_urgent, self._peak_max = arrived, waiting, is_urgent, peak_max
         self._loop, self._linger = asyncio.get_running_loop(), Linger()
@@ -50,7 +50,7 @@ class GroupCommit:
     def note_record(self, size: int) -> None:
         """Note a committed record of `size` calls and messages, before it is answered."""
         self._last = size + self._waiting()
-        self._peak = max(min(self._last, self._peak_max), self._peak * _PEAK_DECAY)
+        self._peak = max(min(self._last, self._peak_max()), self._peak * _PEAK_DECAY)
 
     def delay_s(self) -> float:
         """Return the longest time for which the next record should wait, or 0 to write it now."""

@@ -47,8 +47,8 @@ from ropewalk.observability.metrics import PartitionMetrics
 from ropewalk.observability.traces import Step, record_steps, record_timers
 from ropewalk.runtime.clocks.guarded_clock import GuardedClock
 from ropewalk.runtime.clocks.monotonic_clock import SteadyClock
-from ropewalk.runtime.partition.calls import Bounds, Call, CallQueue, settle_all, traces_of
-from ropewalk.runtime.partition.evaluator import Evaluator, Sequencing
+from ropewalk.runtime.partition.calls import Bounds, Call, CallQueue, settle_all
+from ropewalk.runtime.partition.evaluator import Evaluator, Sequencer
 from ropewalk.runtime.partition.group_commit import GroupCommit
 from ropewalk.runtime.partition.inbox import Arrival, Inbox, letters_in
 from ropewalk.runtime.partition.leader_watch import LEADER_SLEEP_S
@@ -132,6 +132,7 @@ class Leader:
         arrived: WakeEvent,
         metrics: PartitionMetrics,
         may_sleep: Callable[[], bool],
+        sequencer: Sequencer | None = None,
     ) -> None:
         self._may_sleep = may_sleep
         self._write_refusal = bounds.write_refusal
@@ -152,9 +153,8 @@ class Leader:
         self._tasks: Tasks
         self._loop = asyncio.get_running_loop()
         self._arrived = arrived
-        if isinstance(machine := self._partition.machine, Sequencing):
-            parts = machine.sequencer(self._partition, bounds, arrived=arrived, time_ns=self._time_ns)
-            self._calls, self._evaluator = parts
+        if sequencer is not None:
+            self._calls, self._evaluator = sequencer(self._partition, bounds, arrived, self._time_ns)
         else:
             self._calls = CallQueue(bounds, now_s=self._loop.time, arrived=arrived)
             self._evaluator = Evaluator(self._partition, self._calls, time_ns=self._time_ns)
@@ -196,7 +196,7 @@ class Leader:
         self._held: list[_Applied] = []
         self._retention_due_s, self._forgets_early = 0.0, False
         self._group_commit = GroupCommit(
-            arrived, waiting=self._count_waiting, is_urgent=self._is_urgent, peak_max=self._calls.peak_max
+            arrived, waiting=self._count_waiting, is_urgent=self._is_urgent, peak_max=lambda: self._calls.peak_max
         )
         self._linger = Linger()
         self._must_evaluate = self._partition.evaluating is not None
@@ -211,6 +211,12 @@ class Leader:
     def waiting(self) -> int:
         """How many requests are accepted and not yet answered."""
         return self._calls.requests + len(self._evaluator.suspended.calls)
+
+    @property
+    def calls(self) -> CallQueue:
+        """The queue of calls. Raises NotLeading if it takes no more."""
+        self._check_serves()
+        return self._calls
 
     async def open_term(
         self,
@@ -619,7 +625,7 @@ class Leader:
             notes.append(rewind)
         traces: Sequence[Traced] = ()
         with CONTAINED:
-            traces = traces_of(calls)
+            traces = self._calls.traces_of(calls)
         behind = [each.draft for each in records] if records else ()
         draft = self.writer.draft(
             Kind.BATCH, self._term, requests, notes=notes, traces=traces, time_ns=time_ns, behind=behind
@@ -831,7 +837,9 @@ class Leader:
                 self._watch_retention()
             if self._has_mail:
                 self._mail.measure(self._metrics, written.arrivals)
-            record_steps([call.span for call in written.calls], (written.append, applied.step), position=position)
+            steps = written.append, applied.step
+            self._calls.note_steps(written.calls, steps)
+            record_steps([call.span for call in written.calls], steps, position=position)
 
     def _watch_retention(self) -> None:
         """Measure the remembered request ids, and log when their size limit begins to shorten the period."""

@@ -38,6 +38,7 @@ from ropewalk.runtime.partition.calls import Bounds
 from ropewalk.runtime.partition.checkpoint_uploader import CheckpointUploader
 from ropewalk.runtime.partition.checkpoints import SCRUB_AFTER_S
 from ropewalk.runtime.partition.election import ElectionAction, ElectionEvent, ElectionState, Role, SendPing, Tick
+from ropewalk.runtime.partition.evaluator import Sequencer
 from ropewalk.runtime.partition.heartbeats import Heartbeats
 from ropewalk.runtime.partition.leader import Deposed
 from ropewalk.runtime.partition.leader_watch import (
@@ -48,6 +49,7 @@ from ropewalk.runtime.partition.leader_watch import (
     SleepingFollower,
 )
 from ropewalk.runtime.partition.recovery import has_other_copies, replace_snapshots
+from ropewalk.runtime.partition.relief import LeaderRelief
 from ropewalk.runtime.partition.replica import Replica
 from ropewalk.runtime.partition.writer import Identity
 from ropewalk.runtime.service.handles import PartitionHandle
@@ -97,6 +99,8 @@ class RemoteLeader(PartitionHandle, PingedLeader, Protocol):
     """
 
     missed: Callable[[], None]
+    readers: int
+    """How many queries in batches wait for the leader's position."""
 
     async def forget_before(self, time_ns: int) -> Position:
         """Have the leader write a `Purge` note, and return its record's position."""
@@ -127,7 +131,11 @@ class PartitionLifecycle:
         events_kept: EventsKept | None = None,
         heartbeats: Heartbeats | None = None,
         leader_watch: LeaderWatch | None = None,
+        sequencer: Sequencer | None = None,
     ) -> None:
+        self._sequencer = sequencer
+        self.relief = None if sequencer is None or elsewhere is None else LeaderRelief()
+        """Set if other nodes can do most of a call's work, for as long as the service has one partition."""
         self.leader_watch = leader_watch or LeaderWatch()
         self._silent_since_s: float | None = None
         """When a shared ping began whose timeout has just woken this follower."""
@@ -696,6 +704,7 @@ class PartitionLifecycle:
             arrived=self._arrived,
             metrics=self.metrics,
             may_sleep=self.leader_watch.is_pinged_steadily,
+            sequencer=self._sequencer,
         )
 
     def _led_elsewhere(self) -> Deposed:

@@ -8,7 +8,7 @@ Checked by: tests/runtime/test_node.py, tests/runtime/test_placement.py
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, contextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, cast
 from weakref import WeakSet
@@ -28,6 +28,7 @@ from ropewalk.host.tasks import Tasks, background_tasks, open_tasks
 from ropewalk.host.time_slices import run_in_slices
 from ropewalk.net.heartbeat_channel import HeartbeatChannel
 from ropewalk.net.rpc import RpcTransport
+from ropewalk.runtime.calls.offloading import TO_FOLLOWERS, TO_WORKERS, Offloading
 from ropewalk.runtime.calls.placed_partition import PlacedPartition
 from ropewalk.runtime.calls.remote_partition import RemotePartition
 from ropewalk.runtime.calls.rpc_server import RpcServer
@@ -54,7 +55,6 @@ from ropewalk.runtime.service.extensions import (
     MAY_BEGIN_EMPTY,
     NEW_COMPANIONS,
     QUERY_RUNNER,
-    REMOTE_PARTITION,
     START_CHECK,
 )
 from ropewalk.runtime.service.handles import PartitionHandle, ServiceHandle
@@ -395,14 +395,32 @@ class ReplicaSet:
 
     def _placed(self, service: Service, number: int) -> PlacedPartition:
         identity = self._identity(service, number)
-        if self._worker is not None and (remote_type := REMOTE_PARTITION.of(service)) is not None:
-            remote = remote_type(identity.log_name, self._worker.rpc, self._worker.number, self._now_ns)
-        else:
-            remote = self.remote_leader(identity.log_name)
-        placed = PlacedPartition(identity, remote, self._now_ns)
+        placed = PlacedPartition(identity, self._remote_partition(service, identity), self._now_ns)
         placed.takes_remote_writes = QUERY_RUNNER.of(service) is not None
         self._add_handle(placed)
         return placed
+
+    def _offloading(self, service: Service, identity: Identity) -> Offloading | None:
+        if service.partitions > 1 or identity.partition > 0:
+            return None
+        if self._switchboard is not None:
+            return TO_FOLLOWERS.of(service)
+        return None if self._worker is None else TO_WORKERS.of(service)
+
+    def _remote_partition(self, service: Service, identity: Identity) -> RemotePartition:
+        log, worker = identity.log_name, self._worker
+        if (offloading := self._offloading(service, identity)) is None:
+            return self.remote_leader(log)
+        transport = self._switchboard or cast(Worker, worker).rpc
+        return offloading.remote_partition(
+            log, transport, partial(self.local.get, log), worker.number if worker else 0
+        )
+
+    def rpc_server(self, service: Service, partition: LocalPartition) -> RpcServer:
+        """Return a new server for other processes' calls of a partition that is led here."""
+        if (offloading := self._offloading(service, partition.identity)) is None:
+            return RpcServer(partition, self.nodes)
+        return offloading.rpc_server(partition, self.nodes)
 
     def _add_handle(self, handle: PartitionHandle) -> None:
         # A new dictionary, because other tasks may be iterating over the present one.
@@ -414,7 +432,8 @@ class ReplicaSet:
         if rpc is not None and isinstance(placed, PlacedPartition):
             elsewhere: RemotePartition | None = placed.remote
         else:
-            elsewhere = None if rpc is None else RemotePartition(identity.log_name, rpc)
+            elsewhere = None if rpc is None else self._remote_partition(service, identity)
+        offloading = self._offloading(service, identity)
         partition = LocalPartition(
             machine,
             storage,
@@ -424,10 +443,11 @@ class ReplicaSet:
             transport=self,
             accept_replay=self._accept_replay,
             elsewhere=elsewhere,
-            announced=None if rpc is None else partial(_announced, rpc, self.nodes),
+            announced=None if rpc is None else lambda led: self.rpc_server(service, led).reachable(rpc),
             events_kept=service.events_kept,
             heartbeats=self._heartbeats,
             leader_watch=self._leader_watch,
+            sequencer=None if offloading is None else offloading.sequencer,
         )
         if rpc is not None and partition.partition.evaluating is not None:
             partition.before_reload = partial(self._route_calls, partition, to_leader=True)
@@ -580,13 +600,6 @@ async def _check_written(partitions: Sequence[LocalPartition]) -> None:
     """Raise Damaged if one of these partitions is empty. Other partitions of their app prove that they were not."""
     storages = {each.log_name: each.replica.storage for each in partitions}
     await check_none_empty(storages, evidence="other partitions show that it had data")
-
-
-def _announced(
-    switchboard: RpcTransport, nodes: Mapping[str, ServiceHandle], partition: LocalPartition
-) -> AbstractAsyncContextManager[AsyncExitStack]:
-    """Serve a partition over RPC while this process leads it."""
-    return RpcServer(partition, nodes).reachable(switchboard)
 
 
 @contextmanager

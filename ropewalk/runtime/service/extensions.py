@@ -114,12 +114,6 @@ A restore puts them into the folder `blobs` of the engine's folder.
 BACKUP_OMITS: Final = ExtensionKey[tuple[str, ...]]("ropewalk.backup_omits", default=())
 """What a service needs besides its backup, such as a key file. `ropewalk backup` and `restore` name it."""
 
-REMOTE_PARTITION: Final = ExtensionKey[Callable[..., Any] | None]("ropewalk.remote_partition", default=None)
-"""A subclass of `RemotePartition` for the service's workers. It also gets the worker's number and its clock."""
-
-RPC_SERVER: Final = ExtensionKey[Callable[..., Any] | None]("ropewalk.rpc_server", default=None)
-"""A subclass of `RpcServer`, which answers the other workers."""
-
 CALLED_WORKERS: Final = ExtensionKey[Sequence[int]]("ropewalk.called_workers", default=())
 """The workers over which the calls of a single partition are to be spread, if its leader is not the best place."""
 

@@ -1,4 +1,4 @@
-"""The table of each function's share of valid attempts under `--optimistic`, and why the leader ran the other calls.
+"""The table of each function's share of valid attempts, and why the leader ran the other calls.
 
 Checked by: tests/app/node/optimistic/test_workers.py
 """
@@ -19,10 +19,12 @@ _TOPIC: Final = "console-attempts"
 
 _REASONS: Final = {
     "conflict": "read rows that had changed",
-    "clock": "read the clock, and came too late",
-    "schema": "ran during a migration or a split",
+    "clock": "read the clock without a reserved time, or came too late for it",
+    "stale": "ran on a state that the leader no longer knew",
+    "schema": "came during a migration, a split, a purge or a restore",
+    "release": "came to a node whose code or packages differ from the leader's",
     "record_full": "did not fit their record",
-    "unsupported": "used a feature that needs the leader, such as a timer or a history",
+    "unsupported": "used a feature that needs the leader",
     "error": "raised an exception or timed out",
     "too_large": "read or wrote too much",
     "paused": "had no attempt, since most recent ones had failed",
@@ -43,13 +45,12 @@ class FunctionAttempts(msgspec.Struct, frozen=True):
 
 
 def serve_attempts(desk: Desk) -> None:
-    """Answer requests for this worker's counts."""
-    if APP_ATTEMPTS:
-        desk.cluster.note(_TOPIC, lambda app: msgspec.msgpack.encode([*APP_ATTEMPTS[app.decode()]().items()]))
+    """Answer requests for this process's counts."""
+    desk.cluster.note(_TOPIC, lambda app: msgspec.msgpack.encode([*APP_ATTEMPTS.get(app.decode(), {}).items()]))
 
 
 async def gather_attempts(desk: Desk, app: str) -> list[FunctionAttempts] | None:
-    """Return the sums over all workers, the busiest function first. Return None without `--optimistic`."""
+    """Return the sums over all processes, the busiest function first. Return None if there are none."""
     if app not in APP_ATTEMPTS:
         return None
     counts = defaultdict[str, Counter[str]](Counter)
@@ -60,7 +61,7 @@ async def gather_attempts(desk: Desk, app: str) -> list[FunctionAttempts] | None
     for function, outcomes in counts.items():
         others = {outcome: count for outcome, count in outcomes.most_common() if outcome != "valid"}
         rows.append(FunctionAttempts(function, outcomes.total(), outcomes["valid"], others))
-    return sorted(rows, key=lambda each: (-each.calls, each.function))
+    return sorted(rows, key=lambda each: (-each.calls, each.function)) or None
 
 
 def attempts_table(rows: Sequence[FunctionAttempts]) -> Markup:
@@ -70,10 +71,13 @@ def attempts_table(rows: Sequence[FunctionAttempts]) -> Markup:
             each.function or "any",
             number(each.calls),
             f"{each.valid / each.calls:.0%}",
-            " ".join(f"{number(count)} {_REASONS[outcome]}." for outcome, count in each.others.items()) or DASH,
+            " ".join(f"{number(count)} {_REASONS.get(outcome, outcome)}." for outcome, count in each.others.items())
+            or DASH,
         )
         for each in rows
     ]
     titles = "Function", "Calls", "Valid attempts", "Why the leader ran the others"
-    lead = el("p", "Calls that workers have sent to the leader in batches, since each started.", class_="lead")
-    return joined([el("h2", "Optimistic workers"), lead, table(titles, cells, caption="Attempts", numbers=(1, 2))])
+    lead = el("p", "Calls that busy followers or workers have received, since each started.", class_="lead")
+    return joined(
+        [el("h2", "Commands outside the leader"), lead, table(titles, cells, caption="Attempts", numbers=(1, 2))]
+    )

@@ -1,38 +1,39 @@
-"""A worker's run of commands on its copy of the store, which records all that they read.
+"""A sender's run of commands on its own state, which records all that they read.
 
-A command runs through the same code as on the leader. It gets an attempt only if all its effects are of a kind that
-this module lists. So a feature that it doesn't know runs on the leader.
+A command runs and commits through the same code as on the leader, into a record of its own. It gets an attempt only
+if all its effects are of a kind that this module lists. So a feature that it doesn't know runs on the leader.
 """
 
 from collections.abc import Callable, Sequence
 from functools import cache
 from inspect import isdatadescriptor
-from math import inf
 from operator import attrgetter
 from time import monotonic, thread_time
 from typing import Any, Final, cast
 
-import msgspec
+from msgspec.structs import replace
 
 from ropewalk.app.callables.calls.functions import Command
 from ropewalk.app.database import messages
 from ropewalk.app.database.rows.definitions import StoredTable
-from ropewalk.app.database.store.overlay import CommandOverlay, Readable
-from ropewalk.app.database.store.schema import COUNTS, KEY_EPOCH, PREFIX_BYTES, SCHEMA
+from ropewalk.app.database.store.overlay import CommandOverlay, Overlay, Readable
+from ropewalk.app.database.store.schema import COUNTS, KEY_EPOCH, QUEUE, QUEUE_KEYS, prefix_of
 from ropewalk.app.database.store.total_pages import Groups, read_totals
-from ropewalk.app.database.transactions import key_epochs
+from ropewalk.app.database.transactions import key_epochs, queue
 from ropewalk.app.database.transactions.transaction import Deferred, Transaction
 from ropewalk.app.errors import Refuse
-from ropewalk.app.node.optimistic.messages import Attempt, PageRead, Verdict
+from ropewalk.app.node.optimistic.messages import Attempt, Effects, PageRead, Ticket, Verdict
 from ropewalk.app.node.optimistic.system_clock import reads_system_clock
 from ropewalk.app.state_machine.execution.evaluation import STOPPING, AppEvaluation, LeaderState, Tables
 from ropewalk.app.state_machine.execution.local_runner import LocalRunner
 from ropewalk.app.state_machine.machine import AppMachine
 from ropewalk.core.callers import Caller
-from ropewalk.core.chain import START
+from ropewalk.core.chain import START, Position
 from ropewalk.core.codec import checksum
+from ropewalk.core.earlier_ids import RekeyedRequest
 from ropewalk.core.machine import NO_ID, Request
 from ropewalk.core.proposal import Waiter
+from ropewalk.core.reply_store import ReplyStore
 from ropewalk.host.watchdog import Interrupted
 from ropewalk.observability.function_meters import FunctionMeter
 
@@ -43,11 +44,15 @@ _BATCH_BYTES_MAX: Final = 128 * 1_024
 _BATCH_RUN_S: Final = 0.02
 """A batch ends at either limit, so that slow commands neither delay earlier answers nor hold back the clock."""
 
+_WRITABLE: Final = prefix_of(0)[:1], QUEUE, QUEUE_KEYS
+"""The keys that an attempt may write: those of rows, indexes and histories, and of timers with their markers."""
+
 _EXPRESSED: Final = frozenset(
     {
         *("store", "tables", "place", "time_ns", "line", "id", "caller", "call", "seed"),  # the inputs
-        *("events", "sent"),  # the effects that an attempt has besides its writes
+        *("events", "sent", "first_enqueued"),  # the effects that an attempt has besides its writes
         *("has_ended", "origins", "inherited_bytes", "before_commit", "used_rows"),  # of no use after the run
+        *("enqueued", "home_key", "expired_ns"),
         *("seeded_calls", "deletions", "cascade_bytes"),  # these follow from its recorded reads
     }
 )
@@ -59,43 +64,22 @@ def _other_state(kind: type[Transaction]) -> Callable[[Transaction], object]:
     return attrgetter(*[name for name in names if isdatadescriptor(getattr(kind, name))])
 
 
-class RecordingTransaction(Transaction):
-    """A transaction that notes any use of its time, and of a table's row count.
-
-    The field `time_ns` of the compiled base class stays unset, so that no code gets the time unnoticed.
-    """
-
-    __slots__ = ("_reads_clock", "_reads_count", "_time_ns")
-
-    _reads_clock: bool
-    _reads_count: bool
-    _time_ns: int
-
-    @property
-    def time_ns(self) -> int:
-        """The function's time."""
-        return self.now_ns()
-
-    @time_ns.setter
-    def time_ns(self, time_ns: int) -> None:
-        self._time_ns = time_ns
-
-    def now_ns(self) -> int:
-        self._reads_clock = True
-        return self._time_ns
-
-    def count(self, table: StoredTable) -> int:
-        self._reads_count = True
-        return super().count(table)
-
-
 class _Recorder:
-    """A readable store that keeps the results of all reads."""
+    """The inputs of one run: a readable store and a clock that note their use. Without a ticket, the time is 0."""
 
-    def __init__(self, below: Readable) -> None:
-        self._below = below
+    __slots__ = ("_below", "pages", "reads_clock", "reads_count", "time_ns", "values")
+
+    def __init__(self, below: Readable, time_ns: int) -> None:
+        self._below, self.time_ns = below, time_ns
         self.values: dict[bytes, bytes | None] = {}
         self.pages: list[PageRead] = []
+        self.reads_clock = self.reads_count = False
+
+    def now_ns(self) -> int:
+        self.reads_clock = True
+        if not self.time_ns:
+            raise Deferred("The leader has reserved no time for this attempt.")
+        return self.time_ns
 
     def get(self, key: bytes) -> bytes | None:
         value = self.values[key] = self._below.get(key)
@@ -114,21 +98,81 @@ class _Recorder:
         return groups
 
     def size(self) -> int:
-        size = sum(map(len, self.values)) + sum(map(len, filter(None, self.values.values())))
+        size = sum(map(len, self.values))
         for page in self.pages:
-            size += sum([len(key) + len(value) for key, value in page.rows])
+            size += len(page.start) + len(page.stop or b"") + sum([len(key) + len(value) for key, value in page.rows])
         return size
 
 
+class RecordingTransaction(Transaction):
+    """A transaction that notes any use of its time, and of a table's row count.
+
+    The field `time_ns` of the compiled base class stays unset, so that no code gets the time unnoticed.
+    """
+
+    __slots__ = ("_reads",)
+
+    _reads: _Recorder
+
+    @property
+    def time_ns(self) -> int:
+        """The function's time."""
+        return self._reads.now_ns()
+
+    @time_ns.setter
+    def time_ns(self, _: int) -> None:
+        pass
+
+    def now_ns(self) -> int:
+        return self._reads.now_ns()
+
+    def count(self, table: StoredTable) -> int:
+        self._reads.reads_count = True
+        return super().count(table)
+
+
+class _AttemptRecord(AppEvaluation):
+    """A record that holds one command at a time, and has all its inputs from `reads`."""
+
+    reads: _Recorder
+
+    @property
+    def time_ns(self) -> int:
+        return self.reads.now_ns()
+
+    @time_ns.setter
+    def time_ns(self, _: int) -> None:
+        pass
+
+    def begin_attempt(self, time_ns: int) -> None:
+        """Forget the last command."""
+        self.reads = _Recorder(self._applied, time_ns)
+        self.store = Overlay(self.reads)
+        self.size = self.history_bytes = 0
+        self._first_enqueued = b""
+
+    def number_runs(self, last_id: int) -> None:
+        """Give the transactions the ids after this one."""
+        self.follows, self._runs = Position(last_id >> 32), last_id & 0xFFFF_FFFF
+
+    def take_effects(self) -> Effects | None:
+        """Return and remove the last command's effects, if it has any."""
+        results = self.results
+        if not (results.events or results.sent or self._first_enqueued or self.history_bytes):
+            return None
+        effects = Effects(results.events.copy(), results.sent.copy(), self._first_enqueued, self.history_bytes)
+        del results.events[:], results.published_by[:], results.sent[:], results.sent_by[:]
+        return effects
+
+
 class _AttemptRunner(LocalRunner):
-    """A runner that commits nothing. Its fields describe the last run, which has no attempt if it has a `verdict`."""
+    """A runner whose fields describe the last run, which has no attempt if it has a `verdict`."""
 
     transaction_type = RecordingTransaction
 
+    _record: _AttemptRecord
     transaction: RecordingTransaction
-    reads: _Recorder
     verdict: Verdict | None
-    size: int
 
     def run(
         self,
@@ -138,11 +182,12 @@ class _AttemptRunner(LocalRunner):
         waiter: Waiter | None = None,
         request_id: bytes = NO_ID,
     ) -> bytes:
-        del cause, waiter, request_id
-        self.reads, self.size, self.verdict = _Recorder(self._record.store), 0, None
-        self.transaction = self.new_transaction(self.reads, caller)
+        del waiter, request_id
+        record, self.verdict = self._record, None
+        transaction = self.transaction = self.new_transaction(caller)
         try:
-            result, self.size = self._execute(self._record, self.transaction, call, False)
+            result, size = self._execute(record, transaction, call, False)
+            record.keep(transaction, call.name, cause, size)
         except (*STOPPING, Deferred):
             raise
         except BaseException as error:
@@ -153,146 +198,163 @@ class _AttemptRunner(LocalRunner):
             raise Deferred("The command has failed in an attempt.") from None
         return result
 
-    def new_transaction(self, store: Readable, caller: Caller | None) -> RecordingTransaction:
+    def new_transaction(self, caller: Caller | None) -> RecordingTransaction:
         record = self._record
         transaction = self.transaction_type(
-            CommandOverlay(store), record.tables, record.place, cast(int, None), "", b"", caller
+            CommandOverlay(record.store), record.tables, record.place, cast(int, None), "", b"", caller
         )
-        transaction._time_ns, transaction._reads_clock, transaction._reads_count = record.time_ns, False, False
+        transaction._reads = record.reads
         return transaction
 
 
-class AttemptedBatch(msgspec.Struct, frozen=True):
-    """The first requests of a batch: each one's function, and its attempt or the reason why it has none."""
-
-    names: list[str]
-    outcomes: list[Attempt | Verdict]
-    summaries: list[bytes]
-    """The checksums of the commands that have an attempt: see `core.proposal`."""
-
-
 class Attempter:
-    """The runs of an app's commands on a `machine` whose store is a copy. `schema` is its schema's checksum."""
+    """The runs of an app's commands on a `machine`. A replica also has the partition's `replies`, a copy does not.
 
-    def __init__(self, machine: AppMachine) -> None:
-        self._machine, self.schema = machine, b""
-        self._stored_schema: bytes | None = None
-        self._tables: Tables | None = None
-        """The code's tables, unless the copy's schema needs work that only the leader can do."""
-        self._row_prefixes: set[bytes] = set()
-        """The prefixes of the rows and index entries that an attempt may write. A history needs the leader."""
-        self._needs_leader = cache(_needs_leader)
+    `clock_readers` are the functions that have read the clock. A batch ends after `run_s` of processor time.
+    """
+
+    def __init__(self, machine: AppMachine, replies: ReplyStore | None, *, run_s: float = _BATCH_RUN_S) -> None:
+        self.machine, self.replies, self._run_s = machine, replies, run_s
+        self.clock_readers: set[str] = set()
+        self.needs_leader = cache(self._needs_leader)
         no_queue: Any = None
         self._runner = _AttemptRunner(AppEvaluation.execute, no_queue)
         self._other_state = _other_state(self._runner.transaction_type)
-        # A run that doesn't count must not count as a call. The leader counts those that it takes.
-        meters = {}
-        for name, meter in machine.code.command_meters().items():
+        # A run counts as a call only once the leader has taken it.
+        self.meters, meters = machine.code.command_meters(), {}
+        for name, meter in self.meters.items():
             meters[name] = FunctionMeter(machine.code.meters, meter.kind, name)
             meters[name].buckets = meter.buckets
         self._state = LeaderState(
-            machine, machine.code, no_queue, self._runner, None, machine.meter, lambda: inf, _never, meters
+            machine,
+            machine.code,
+            no_queue,
+            self._runner,
+            None,
+            machine.meter,
+            machine.default_timeout_s,
+            _never,
+            meters,
         )
 
-    def run(self, requests: Sequence[Request], time_ns: int, is_paused: Callable[[str], bool]) -> AttemptedBatch:
-        """Run at least the first of the requests. Each sees the writes of those before it. Raises DamagedFile."""
-        batch, tables = AttemptedBatch([], [], []), self._current_tables()
-        record = AppEvaluation(self._state, tables or {}, time_ns=time_ns, follows=START)
-        # Only the leader advances it.
-        record.key_epoch = (record.store.get(KEY_EPOCH) or b"-")[: key_epochs.NUMBER_BYTES]
-        unchanged = self._other_state(self._runner.new_transaction(record.store, None))
-        commands = record.code.commands
+    def _needs_leader(self, name: str) -> bool:
+        command: Command[Any, Any] = self.machine.code.commands[name]
+        return command.is_internal or command.has_unique_key or reads_system_clock(command.function)
+
+    def run(
+        self, requests: Sequence[Request], skipped: Sequence[Verdict | None], tables: Tables, ticket: Ticket | None
+    ) -> list[Attempt | Verdict]:
+        """Return the outcomes of at least the first of the requests. Those that are `skipped` don't run.
+
+        No run sees another's writes, so each is valid or not by itself. Raises DamagedFile.
+        """
+        record, time_ns = self._new_record(tables, ticket), 0 if ticket is None else ticket.time_ns
+        unchanged, no_results = self._other_state(self._runner.new_transaction(None)), _blank(record.results)
+        outcomes: list[Attempt | Verdict] = []
+        used_ids, written, size = self._stored_ids(requests), set[bytes](), 0
         # Processor time decides, since on a starved machine each batch would be tiny. The other clock is cheaper.
-        ends_s, processor_ends_s = monotonic() + _BATCH_RUN_S, thread_time() + _BATCH_RUN_S
+        ends_s, processor_ends_s = monotonic() + self._run_s, thread_time() + self._run_s
         try:
             with record.running():
-                for request in requests:
-                    call = messages.STAMPED_CALLS.decode(request.command)
-                    function = commands.get(call.name)
-                    outcome: Attempt | Verdict
-                    if function is None or call.seed or self._needs_leader(function):
-                        outcome = Verdict.UNSUPPORTED
-                    elif tables is None:
-                        outcome = Verdict.SCHEMA
-                    elif is_paused(call.name):
-                        outcome = Verdict.PAUSED
-                    else:
-                        outcome = self._attempt(record, request, call.name, unchanged)
-                    batch.names.append("" if function is None else call.name)
-                    batch.outcomes.append(outcome)
-                    if isinstance(outcome, Attempt):
-                        batch.summaries.append(checksum(record.canonical(request.command)))
-                    if record.size >= _BATCH_BYTES_MAX or (
-                        monotonic() >= ends_s and thread_time() >= processor_ends_s
-                    ):
+                for request, verdict in zip(requests, skipped, strict=True):
+                    if verdict is None and not _take_ids(request, used_ids):
+                        verdict = Verdict.UNUSED
+                    if verdict is not None:
+                        outcomes.append(verdict)
+                        continue
+                    record.begin_attempt(time_ns)
+                    outcomes.append(outcome := self._attempt(record, request, unchanged, written))
+                    if type(outcome) is Attempt:
+                        size += outcome.size + record.reads.size()
+                    if size >= _BATCH_BYTES_MAX or (monotonic() >= ends_s and thread_time() >= processor_ends_s):
                         break
         finally:
             self._runner.end_record()
         record.check_reads()
-        return batch
+        if replace(record.results, replies=[]) != no_results:
+            return [Verdict.UNSUPPORTED] * len(outcomes)
+        return outcomes
 
-    def _current_tables(self) -> Tables | None:
-        machine = self._machine
-        if (stored := machine.store.get(SCHEMA)) != self._stored_schema:
-            self._stored_schema, self.schema = stored, checksum(stored or b"")
-            self._tables = machine.adopt_stored_schema()
-            self._row_prefixes = {
-                prefix
-                for table in (self._tables or {}).values()
-                if table.history is None
-                for prefix in (table.prefix, *[index.prefix for index in table.indexes])
-            }
-        return self._tables
+    def _new_record(self, tables: Tables, ticket: Ticket | None) -> _AttemptRecord:
+        record = _AttemptRecord(self._state, tables, time_ns=0, follows=START)
+        # Only the leader advances it.
+        record.key_epoch = (self.machine.store.get(KEY_EPOCH) or b"-")[: key_epochs.NUMBER_BYTES]
+        record.begin_attempt(0)
+        if ticket is not None:
+            record.number_runs(ticket.last_run_id)
+        return record
 
-    def _attempt(self, record: AppEvaluation, request: Request, name: str, unchanged: object) -> Attempt | Verdict:
-        runner = self._runner
+    def _stored_ids(self, requests: Sequence[Request]) -> set[bytes]:
+        return set() if self.replies is None else set(self.replies.store.get_all(ids_of(requests)))
+
+    def _attempt(
+        self, record: _AttemptRecord, request: Request, unchanged: object, written: set[bytes]
+    ) -> Attempt | Verdict:
+        """Run a request. It conflicts if it reads a key that is `written`, to which it otherwise adds its own."""
+        runner, reads = self._runner, record.reads
         runner.verdict = Verdict.UNSUPPORTED
-        reply = record.run(request.command, request.caller, None, request.id)
+        try:
+            reply = record.run(request.command, request.caller, None, request.id)
+        except Deferred:
+            reply = None
+        effects = record.take_effects()
+        if reads.reads_clock:
+            self.clock_readers.add(messages.CALLS.decode(request.command).name)
+            if not reads.time_ns:
+                return Verdict.CLOCK
         if runner.verdict is not None:
             return runner.verdict
-        transaction, reads = runner.transaction, runner.reads
-        if not isinstance(reply, bytes) or self._other_state(transaction) != unchanged:
+        if not isinstance(reply, bytes) or self._other_state(runner.transaction) != unchanged:
             return Verdict.UNSUPPORTED
-        if transaction.seeded_calls:
-            # Its ids depend on the epoch, so the leader must have the same.
-            reads.get(KEY_EPOCH)
-        size = reads.size() + runner.size
-        if size + len(reply) > ATTEMPT_BYTES_MAX:
+        if record.size + reads.size() > ATTEMPT_BYTES_MAX:
             return Verdict.TOO_LARGE
-        changes, has_returned = transaction.store.writes, reply.startswith(messages.RESULT)
-        writes, added_rows = {}, {}
-        for key, value in changes.items():
-            if key[:PREFIX_BYTES] in self._row_prefixes:
-                writes[key] = value
-            elif not key.startswith(COUNTS):
+        writes, added_rows = record.store.writes, None
+        for key in [key for key in writes if not key.startswith(_WRITABLE)]:
+            if not key.startswith(COUNTS):
                 return Verdict.UNSUPPORTED
-            elif transaction._reads_count or key not in reads.values:
-                writes[key] = value
-            else:
+            if not reads.reads_count and key in reads.values:
                 # An insert or a deletion has read this count only to change it.
-                added_rows[key] = int(value) - int(reads.values.pop(key) or 0)
-        record.size += size
-        keys, values, pages = [*reads.values], [*reads.values.values()], reads.pages or None
-        if not has_returned:
-            return Attempt(name, keys, values, pages, transaction._reads_clock, reply, {}, None, None, 0)
-        record.store.writes.update(changes)
-        effects = (transaction.events, transaction.sent) if transaction.events or transaction.sent else None
+                added_rows = added_rows or {}
+                added_rows[key] = int(writes.pop(key)) - int(reads.values.pop(key) or 0)
+        keys = [*reads.values]
+        if not written.isdisjoint(keys):
+            return Verdict.CONFLICT
+        written.update(writes, added_rows or ())
+        if type(request) is RekeyedRequest:
+            keys.append(request.earlier.id)
+        if effects is not None and effects.first_enqueued:
+            reads.pages += _pages_behind_timers(writes, runner.transaction.id or b"")
+        summary = checksum(record.canonical(request.command))
         return Attempt(
-            name,
-            keys,
-            values,
-            pages,
-            transaction._reads_clock,
-            reply,
-            writes,
-            added_rows or None,
-            effects,
-            runner.size,
+            summary, keys, writes, reply, record.size, reads.reads_clock, added_rows, reads.pages or None, effects
         )
 
 
-def _needs_leader(command: Command[Any, Any]) -> bool:
-    return command.is_internal or command.has_unique_key or reads_system_clock(command.function)
+def ids_of(requests: Sequence[Request]) -> list[bytes]:
+    """Return the ids under which the replies to requests may be stored."""
+    ids = [each.id for each in requests if each.id != NO_ID]
+    if RekeyedRequest in map(type, requests):
+        ids += [each.earlier.id for each in requests if type(each) is RekeyedRequest]
+    return ids
+
+
+def _take_ids(request: Request, used_ids: set[bytes]) -> bool:
+    """Add a request's id to the used ones, and return True. Return False if it may be a retry."""
+    if request.id in used_ids or (type(request) is RekeyedRequest and request.earlier.id in used_ids):
+        return False
+    if request.id != NO_ID:
+        used_ids.add(request.id)
+    return True
+
+
+def _pages_behind_timers(writes: dict[bytes, bytes], run_id: bytes) -> list[PageRead]:
+    """Return the ranges that must be empty, since timers with one due time run in the order of their run's ids."""
+    starts = {queue.start_of_run(key, run_id) for key in writes if key.startswith(QUEUE)}
+    return [PageRead(False, each, queue.end_of_runs(each), 1, False, []) for each in sorted(filter(None, starts))]
+
+
+def _blank(results: messages.Results) -> messages.Results:
+    return replace(results, **{name: [] for name in results.__struct_fields__ if getattr(results, name) == []})
 
 
 def _never(*_: object) -> bool:

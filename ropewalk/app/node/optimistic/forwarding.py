@@ -1,245 +1,331 @@
-"""A worker's end of the RPC: it keeps a copy of the leader's store, and runs each batch before it sends it.
+"""A sender's end of the RPC: it gathers the calls of all entry points into batches, and runs them before it sends.
 
-Without a copy, it forwards batches as any worker does.
+    `send_each`, `submit` ──► gather ──► reserve a time, if a function reads the clock ──► run ──► send
+
+With few calls in progress, or without a state to run them on, it forwards calls as any other process does.
+
+Checked by: tests/app/node/optimistic/test_followers.py, test_simulation.py
 """
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Sequence
+from contextvars import copy_context
 from functools import partial
-from typing import Final, cast
+from itertools import groupby
+from typing import Any, Final
 
 import msgspec
+from opentelemetry import trace
 
-from ropewalk.app.node.optimistic.attempts import AttemptedBatch, Attempter
-from ropewalk.app.node.optimistic.merged_attempts import merged
-from ropewalk.app.node.optimistic.messages import MARK, Attempt, ReadSlice, SubmitAttempts, Validated, Verdict
-from ropewalk.app.node.optimistic.shared_memory import Announcements, ChangesLost
-from ropewalk.app.node.optimistic.store_copy import Slice, StoreCopy
-from ropewalk.app.state_machine.machine import AppMachine
+from ropewalk.app.callables.calls.dispatcher import start_task as start_own_task
+from ropewalk.app.database import messages
+from ropewalk.app.node.optimistic.attempts import Attempter
+from ropewalk.app.node.optimistic.history import AttemptHistory
+from ropewalk.app.node.optimistic.messages import (
+    MARK,
+    Attempt,
+    Attempts,
+    ReserveTime,
+    SubmitAttempts,
+    Ticket,
+    Validated,
+    Verdict,
+)
+from ropewalk.app.state_machine.execution.evaluation import Tables
+from ropewalk.core.chain import Head, Position
+from ropewalk.core.limits import DEADLINE_DEFAULT_S, IN_FLIGHT_RECORDS_MAX
 from ropewalk.core.machine import Request
 from ropewalk.errors import Bug, RopewalkError
-from ropewalk.net.resilience.admission import Priority
+from ropewalk.host.linger import Linger
+from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority
 from ropewalk.net.rpc import RpcTransport
+from ropewalk.net.rpc_connection import resolve
+from ropewalk.observability.traces import Step, contexts_of, record_steps
 from ropewalk.runtime.calls import leader_protocol as wire
-from ropewalk.runtime.calls.remote_partition import PLAIN_CODEC, BatchCodec, OnOutcomes, RemotePartition, StartTask
+from ropewalk.runtime.calls.remote_partition import BatchCodec, OnOutcomes, RemotePartition, StartTask
 from ropewalk.runtime.service.handles import Answers
-from ropewalk.storage.local.descriptors import DESCRIPTORS
 
-_COPY_AGAIN_S: Final = 1.0
-"""The least time between the starts of two copies."""
+_GATHERED_MAX: Final = 128
+"""Gathering ends at this many requests, or at half of the callers, so that the others keep the leader busy."""
 
-_SLICE_DEADLINE_S: Final = 5.0
+_GATHERED_BYTES_MAX: Final = 64 * 1_024
+"""Larger requests gain nothing from a batch. With its attempts, a message stays below the transport's limit."""
 
-_IDLE_S: Final = 1.0
-"""How often an idle worker catches up. So it stays within the ring, and soon drops what a purge has removed."""
+_SPAN_BYTES_MAX: Final = 128
+"""A call with a larger trace context is forwarded alone, so that a record's contexts stay small."""
 
-_RECENT_ATTEMPTS: Final = 64
-"""About this many attempts make up a function's recent share of failures."""
+_LINGERS: Final = 2
+"""The longest wait for further requests, in multiples of a record's."""
 
-_PAUSED_PER_ATTEMPT: Final = 16
-_PAUSED_MAX: Final = 1_024
-"""A function of which most attempts fail skips this many calls for each of its last attempts, up to a maximum."""
-
-_FAILURES: Final = frozenset(Verdict) - {
-    Verdict.VALID,
-    Verdict.UNUSED,
-    Verdict.PAUSED,
-    Verdict.SCHEMA,
-    Verdict.RECORD_FULL,
-}
-
-_Receive = Callable[[bytes | RopewalkError], None]
-_Send = Callable[[bytes, _Receive], None]
-
-_SLICES: Final = msgspec.msgpack.Decoder(Slice | None)
 _RESULTS: Final = msgspec.msgpack.Decoder(Validated | list[Answers | bytes])
+_RESERVE_TIME: Final = MARK + wire.encode(ReserveTime())
+
+_Terms = tuple[float, Priority, bytes]
+"""The deadline, the priority and the leader that the requests of a batch share."""
 
 
-class AttemptHistory:
-    """A worker's `counts` of calls by function and verdict, and the pauses of functions whose attempts don't pay."""
+class _Batch(msgspec.Struct):
+    """Requests with the same terms. Each has a receiver of its outcome, its number there, and its trace context."""
 
-    def __init__(self) -> None:
-        self.counts = Counter[tuple[str, int]]()
-        self._failed_shares: dict[str, float] = {}
-        self._paused_calls: dict[str, int] = {}
+    terms: _Terms
+    began_s: float
+    requests: list[Request] = []
+    receivers: list[OnOutcomes] = []
+    numbers: list[int] = []
+    spans: list[bytes] = []
+    size: int = 0
 
-    def is_paused(self, name: str) -> bool:
-        """Return True if a function's next call is to have no attempt."""
-        if not self._paused_calls.get(name):
-            return False
-        self._paused_calls[name] -= 1
-        return True
+    def split_off(self, count: int) -> "_Batch":
+        """Keep the first requests, and return the rest."""
+        rest = _Batch(self.terms, self.began_s)
+        rest.requests, self.requests = self.requests[count:], self.requests[:count]
+        rest.receivers, self.receivers = self.receivers[count:], self.receivers[:count]
+        rest.numbers, self.numbers = self.numbers[count:], self.numbers[:count]
+        rest.spans, self.spans = self.spans[count:], self.spans[:count]
+        return rest
 
-    def add(self, names: Sequence[str], verdicts: Sequence[int]) -> None:
-        """Count the calls of a batch."""
-        counts = Counter(zip(names, verdicts, strict=True))
-        self.counts.update(counts)
-        failures = Counter[str]()
-        for (name, verdict), count in counts.items():
-            failures[name] += count if verdict in _FAILURES else 0
-        for name, failed in failures.items():
-            if tried := failed + counts[name, Verdict.VALID]:
-                weight, before = min(tried / _RECENT_ATTEMPTS, 0.25), self._failed_shares.get(name, 0.0)
-                share = self._failed_shares[name] = before + weight * (failed / tried - before)
-                if share > 0.5 and 2 * failed > tried:
-                    self._paused_calls[name] = min(_PAUSED_PER_ATTEMPT * tried, _PAUSED_MAX)
+    def deliver(self, numbers: Sequence[int], outcomes: Sequence[Any]) -> None:
+        """Pass each receiver its outcomes."""
+        start = 0
+        for receiver, same in groupby(self.receivers):
+            end = start + len([*same])
+            receiver(numbers[start:end], outcomes[start:end])
+            start = end
 
 
 class AttemptingPartition(RemotePartition):
-    """The handle of the worker with this `number`. `machine_on` returns an empty machine that reads a folder."""
+    """The handle of a sender. A subclass supplies the state."""
 
-    def __init__(
-        self,
-        log_name: str,
-        switchboard: RpcTransport,
-        number: int,
-        now_ns: Callable[[], int],
-        *,
-        machine_on: Callable[[str], AppMachine],
-        announcements: Announcements,
-        history: AttemptHistory,
-    ) -> None:
+    calls_min = 1
+    """With fewer calls in progress, they are forwarded without attempts."""
+
+    def __init__(self, log_name: str, switchboard: RpcTransport) -> None:
         super().__init__(log_name, switchboard)
-        self._number, self._now_ns, self._machine_on = number, now_ns, machine_on
-        self._announcements, self._history = announcements, history
-        self._loop = asyncio.get_running_loop()
-        self._copy: StoreCopy | None = None
-        self._folder = ""
-        self._attempter: Attempter | None = None
-        """Set while the copy is whole."""
-        self._is_copying = False
-        self._next_copy_s = 0.0
-        self._idle_timer: asyncio.TimerHandle | None = None
-        self._clock_readers: set[bytes] = set()
-        """The encoded names of the functions that have read the clock in an attempt."""
+        self._history = AttemptHistory(log_name.rpartition("/")[0])
+        self._loop, self._linger = asyncio.get_running_loop(), Linger()
+        self._context = copy_context()
+        """Commands must not see the context variables of the caller whose arrival has ended a batch."""
+        self._gathering: dict[_Terms, _Batch] = {}
+        self._callers = 0
+        """The recent peak of the calls in progress."""
+        self._steps: dict[Position, Sequence[Step]] = {}
+        """The leader's steps for the last records with traced calls. Spans would cost it more than those calls."""
 
-    def close(self) -> None:
-        super().close()
-        self._drop_copy()
+    def _attempter(self) -> Attempter | Verdict:
+        """Return the attempter of this process's state, or why it only forwards calls now."""
+        raise NotImplementedError
 
-    def _send_together(
+    def _state(self, attempter: Attempter) -> tuple[Head, Tables] | None:
+        """Return the head and the tables of an attempter's state, or None if only the leader may run commands."""
+        raise NotImplementedError
+
+    def _may_reserve(self, requests: int) -> bool:
+        """Return True if a batch is worth holding the leader's other calls for."""
+        return requests >= self.calls_min
+
+    def _note_validated(self, attempter: Attempter, validated: Validated) -> None:
+        """Take note of the leader's response to a batch."""
+
+    # Gathering.
+
+    async def submit(
+        self,
+        requests: Sequence[Request],
+        *,
+        deadline_s: float = DEADLINE_DEFAULT_S,
+        priority: Priority = DEFAULT_PRIORITY,
+        is_gated: bool = True,
+    ) -> Answers:
+        """Write requests into one record. Under load, a single command joins a batch."""
+        is_busy = self._window.unanswered + self._submitting + 1 >= self.calls_min
+        if is_busy and len(requests) == 1 and self._can_send_each(deadline_s) and self._may_attempt(requests[0]):
+            [span] = contexts_of([trace.get_current_span()])
+            if len(span) <= _SPAN_BYTES_MAX:
+                return await self._submit_gathered(requests, deadline_s, priority, span)
+        return await super().submit(requests, deadline_s=deadline_s, priority=priority, is_gated=is_gated)
+
+    def _may_attempt(self, request: Request) -> bool:
+        if len(request.command) > _GATHERED_BYTES_MAX or isinstance(attempter := self._attempter(), Verdict):
+            return False
+        name = _name_in(request, attempter)
+        return bool(name) and not attempter.needs_leader(name)
+
+    async def _submit_gathered(
+        self, requests: Sequence[Request], deadline_s: float, priority: Priority, span: bytes
+    ) -> Answers:
+        future: asyncio.Future[Any] = self._loop.create_future()
+        ends_s = self._loop.time() + deadline_s
+        self._send_admitted(
+            requests, [0], deadline_s, priority, lambda _, only: resolve(future, only[0]), start_own_task, span
+        )
+        if isinstance(outcome := await future, Exception):
+            raise outcome.with_traceback(None)
+        answers: Answers = await outcome(max(0.0, ends_s - self._loop.time())) if callable(outcome) else outcome
+        if span and (steps := self._steps.get(answers.position)):
+            record_steps([trace.get_current_span()], steps, position=answers.position)
+        return answers
+
+    def _forward(
         self,
         requests: Sequence[Request],
         numbers: Sequence[int],
         deadline_s: float,
         priority: Priority,
-        leader: bytes,
         on_outcomes: OnOutcomes,
         start_task: StartTask,
-        codec: BatchCodec = PLAIN_CODEC,
+        span: bytes,
     ) -> None:
-        began_s, size = self._loop.time(), len(requests)
-        if attempted := self._run_first(requests):
-            size, codec = attempted
+        callers, size = self._window.unanswered + self._submitting, sum([len(each.command) for each in requests])
+        if not span and (callers < self.calls_min or size > _GATHERED_BYTES_MAX or self._only_forwards(requests)):
+            super()._forward(requests, numbers, deadline_s, priority, on_outcomes, start_task, span)
+            return
+        # Calls with the same deadline have used up different parts of it on their way here.
+        self._callers, terms = max(self._callers, callers), (round(deadline_s, 1), priority, self._leader)
+        if (batch := self._gathering.get(terms)) is None:
+            batch = self._gathering[terms] = _Batch(terms, self._loop.time())
+            self._loop.call_soon(self._linger_for, batch, context=self._context)
+        batch.requests += requests
+        batch.numbers += numbers
+        batch.receivers += [on_outcomes] * len(requests)
+        batch.spans += [span] * len(requests)
+        batch.size += size
+        if len(batch.requests) >= _GATHERED_MAX or batch.size >= _GATHERED_BYTES_MAX:
+            del self._gathering[terms]
+            self._loop.call_soon(self._begin, batch, context=self._context)
+        elif 2 * len(batch.requests) >= self._callers > 2 * (len(batch.requests) - len(requests)):
+            self._loop.call_soon(self._end_gathering, batch, context=self._context)
+
+    def _only_forwards(self, requests: Sequence[Request]) -> bool:
+        if isinstance(reason := self._attempter(), Verdict):
+            self._history.count("", reason, len(requests))
+        return isinstance(reason, Verdict)
+
+    def _linger_for(self, batch: _Batch) -> None:
+        if 2 * len(batch.requests) < self._callers and (wait_s := self._linger.seconds(self._callers)):
+            self._loop.call_later(wait_s * _LINGERS, self._end_gathering, batch)
         else:
-            self._history.counts["", Verdict.NO_COPY] += size
-            self._begin_copy(partial(self._send_request, leader, start_task))
-        super()._send_together(
-            requests[:size], numbers[:size], deadline_s, priority, leader, on_outcomes, start_task, codec
+            self._end_gathering(batch)
+
+    def _end_gathering(self, batch: _Batch) -> None:
+        if self._gathering.get(batch.terms) is batch:
+            del self._gathering[batch.terms]
+            self._begin(batch)
+
+    # A batch.
+
+    def _begin(self, batch: _Batch) -> None:
+        """Choose the requests that are to run, and reserve a time for them if necessary."""
+        self._callers = max(self._window.unanswered, self._callers * 7 // 8)
+        if (
+            batch.terms[2] != self._leader
+            or self.gate is not None
+            or isinstance(attempter := self._attempter(), Verdict)
+        ):
+            self._send_singly(batch)
+            return
+        if len(batch.requests) > 2 * _GATHERED_MAX:
+            self._loop.call_soon(self._begin, batch.split_off(2 * _GATHERED_MAX), context=self._context)
+        names = [_name_in(each, attempter) for each in batch.requests]
+        unsupported = {name for name in {*names} if not name or attempter.needs_leader(name)}
+        is_paused = self._history.is_paused
+        skipped = [
+            Verdict.UNSUPPORTED if name in unsupported else Verdict.PAUSED if is_paused(name) else None
+            for name in names
+        ]
+        run = partial(self._run, batch, attempter, names, skipped)
+        reads_clock = any(
+            name in attempter.clock_readers for name, skip in zip(names, skipped, strict=True) if not skip
+        )
+        if not (reads_clock and self._may_reserve(len(names))):
+            run(None)
+            return
+
+        def receive(response: bytes | RopewalkError) -> None:
+            if isinstance(response, bytes) and (answer := wire.RESPONSES.decode(response)).raised is None:
+                self._context.copy().run(run, msgspec.msgpack.decode(answer.value, type=Ticket))
+            else:
+                self._send_singly(batch)
+
+        self._request(_RESERVE_TIME, batch.terms[2], receive, start_own_task)
+
+    def _run(
+        self,
+        batch: _Batch,
+        attempter: Attempter,
+        names: list[str],
+        skipped: list[Verdict | None],
+        ticket: Ticket | None,
+    ) -> None:
+        """Run the first requests of a batch, and send them. The others begin again in the next turn."""
+        outcomes: list[Attempt | Verdict] = [Verdict.SCHEMA] * len(names)
+        head = Head()
+        try:
+            if (state := self._state(attempter)) is not None:
+                head, outcomes = state[0], attempter.run(batch.requests, skipped, state[1], ticket)
+        except (RopewalkError, Bug, msgspec.DecodeError):
+            # If the leader's own data is damaged too, it reports that.
+            self._note_damage(attempter)
+            outcomes = [Verdict.NO_COPY] * len(names)
+        if len(outcomes) < len(names):
+            self._loop.call_soon(self._begin, batch.split_off(len(outcomes)), context=self._context)
+        attempts = [each if type(each) is Attempt else None for each in outcomes]
+        sent, spans = Attempts(attempts, head, ticket, attempter.replies is not None), batch.spans * any(batch.spans)
+        codec = BatchCodec(
+            lambda plain: MARK + wire.encode(SubmitAttempts(plain, sent, spans, self._callers)),
+            partial(self._outcomes_of, attempter, names[: len(outcomes)], outcomes),
+            spans,
+        )
+        deadline_s, priority, leader = batch.terms
+        left_s = max(0.0, deadline_s - (self._loop.time() - batch.began_s))
+        self._send_together(
+            batch.requests, batch.numbers, left_s, priority, leader, batch.deliver, start_own_task, codec
         )
 
-        def send_rest() -> None:
-            left_s = deadline_s - (self._loop.time() - began_s)
-            self._send_together(requests[size:], numbers[size:], left_s, priority, leader, on_outcomes, start_task)
+    def _note_damage(self, attempter: Attempter) -> None:
+        """Take note that a state could not be read."""
 
-        if size < len(requests):
-            self._loop.call_soon(send_rest)
+    def _send_singly(self, batch: _Batch) -> None:
+        """Have each request of a batch that was not sent submitted alone, which also finds a new leader."""
 
-    def _run_first(self, requests: Sequence[Request]) -> tuple[int, BatchCodec] | None:
-        """Run the first requests, and return their number and how to send them. Return None without a copy."""
-        self._catch_up()
-        if (attempter := self._attempter) is None:
-            return None
-        time_ns, slot = self._now_ns(), None
-        # A name among the arguments only makes the leader wait for a batch that needs no time.
-        if any(name in request.command for name in self._clock_readers for request in requests):
-            slot = self._announcements.announce(self._number, time_ns)
-        try:
-            batch = attempter.run(requests, time_ns, self._history.is_paused)
-        except (RopewalkError, Bug, msgspec.DecodeError):
-            # The leader may have removed a file. If its own data is damaged, it reports that itself.
-            self._drop_copy()
-            if slot is not None:
-                self._announcements.withdraw(slot, time_ns)
-            return None
-        attempts = [each if isinstance(each, Attempt) else None for each in batch.outcomes]
-        clock_readers = {each.name for each in attempts if each is not None and each.reads_clock}
-        self._clock_readers.update(map(msgspec.msgpack.encode, clock_readers))
-        if slot is None and not clock_readers:
-            time_ns = 0
+        def submit(request: Request, left_s: float) -> Awaitable[Answers]:
+            return RemotePartition.submit(self, [request], deadline_s=left_s, priority=batch.terms[1])
 
-        whole = None if None in attempts else merged(cast(list[Attempt], attempts), batch.summaries)
-        encoded = msgspec.Raw(msgspec.msgpack.encode(attempts))
+        batch.deliver(batch.numbers, [partial(submit, each) for each in batch.requests])
 
-        def encode(plain: wire.SubmitEach) -> bytes:
-            return MARK + wire.encode(SubmitAttempts(plain, encoded, whole, attempter.schema, time_ns, slot))
-
-        return len(attempts), BatchCodec(encode, partial(self._outcomes_of, batch, attempter))
-
-    def _outcomes_of(self, batch: AttemptedBatch, attempter: Attempter, result: msgspec.Raw) -> list[Answers | bytes]:
+    def _outcomes_of(
+        self, attempter: Attempter, names: list[str], own: list[Attempt | Verdict], result: msgspec.Raw
+    ) -> list[Answers | bytes]:
         validated: Validated | list[Answers | bytes] = _RESULTS.decode(result)
-        verdicts = validated.verdicts if isinstance(validated, Validated) else bytes(len(batch.names))
-        pairs = zip(batch.outcomes, verdicts, strict=True)
-        self._history.add(batch.names, [verdict if isinstance(own, Attempt) else own for own, verdict in pairs])
+        checked = validated.verdicts if isinstance(validated, Validated) else bytes(len(names))
+        verdicts = [verdict if type(each) is Attempt else each for each, verdict in zip(own, checked, strict=True)]
+        self._history.add(names, verdicts)  # type: ignore[arg-type]
         if not isinstance(validated, Validated):
             return validated
-        if attempter is self._attempter and validated.epoch != cast(StoreCopy, self._copy).epoch:
-            # The leader has restarted.
-            self._drop_copy()
+        self._note_validated(attempter, validated)
+        if validated.steps:
+            self._steps = dict([*self._steps.items(), (validated.position, validated.steps)][-IN_FLIGHT_RECORDS_MAX:])
+        taken = Counter(
+            [
+                (name, each.reply.startswith(messages.RESULT))
+                for name, each, verdict in zip(names, own, checked, strict=True)
+                if verdict == Verdict.VALID and type(each) is Attempt
+            ]
+        )
+        for (name, has_returned), calls in taken.items():
+            meter = attempter.meters[name]
+            meter.returned += calls * has_returned
+            meter.refused += calls * (not has_returned)
         outcomes: list[Answers | bytes] = [Answers([each], validated.position) for each in validated.replies]
         for index, outcome in validated.others.items():
             outcomes[index] = outcome
         return outcomes
 
-    # The copy.
 
-    def _send_request(self, leader: bytes, start_task: StartTask, request: bytes, receive: _Receive) -> None:
-        if not self._call(request, _SLICE_DEADLINE_S, leader, receive):
-            start_task(self._exchange_for_others(request, leader, receive))
-
-    def _begin_copy(self, send: _Send) -> None:
-        if not (self._is_copying or self._is_closed) and self._loop.time() >= self._next_copy_s:
-            self._next_copy_s = self._loop.time() + _COPY_AGAIN_S
-            self._ask_for_slice(send, None)
-
-    def _ask_for_slice(self, send: _Send, machine: AppMachine | None) -> None:
-        request = MARK + wire.encode(ReadSlice(self._number, is_first=machine is None))
-        self._is_copying = True
-        send(request, partial(self._add_slice, send, machine))
-
-    def _add_slice(self, send: _Send, machine: AppMachine | None, response: bytes | RopewalkError) -> None:
-        self._is_copying = False
-        if not isinstance(response, bytes) or self._is_closed:
-            return
-        part: Slice | None = _SLICES.decode(wire.RESPONSES.decode(response).value)
-        if part is None:
-            return
-        machine = machine or self._machine_on(part.folder)
-        copy = cast(StoreCopy, machine.store)
-        copy.add_slice(part)
-        if not copy.epoch:
-            self._ask_for_slice(send, machine)
-            return
-        self._copy, self._folder, self._attempter = copy, part.folder, Attempter(machine)
-        self._idle_timer = self._loop.call_later(_IDLE_S, self._catch_up_idly)
-
-    def _catch_up(self) -> None:
-        if self._copy is not None:
-            try:
-                self._copy.catch_up()
-            except ChangesLost:
-                self._drop_copy()
-
-    def _catch_up_idly(self) -> None:
-        self._idle_timer = self._loop.call_later(_IDLE_S, self._catch_up_idly)
-        # A descriptor would keep a file on the disk that the leader has removed.
-        DESCRIPTORS.close_under(self._folder)
-        self._catch_up()
-
-    def _drop_copy(self) -> None:
-        if self._copy is not None:
-            self._copy.close()
-            DESCRIPTORS.close_under(self._folder)
-            cast(asyncio.TimerHandle, self._idle_timer).cancel()
-        self._copy = self._attempter = None
+def _name_in(request: Request, attempter: Attempter) -> str:
+    """Return the name of a request's function, or an empty text unless it is a caller's command of the app."""
+    try:
+        call = messages.STAMPED_CALLS.decode(request.command)
+    except (msgspec.DecodeError, UnicodeError):
+        return ""
+    return call.name if call.name in attempter.meters and not call.seed else ""

@@ -1,12 +1,14 @@
-"""The messages between the workers of one node. They are forks of one process, so no format needs a version."""
+"""The messages between senders and their leader. Only processes with the same code exchange them."""
 
+from collections.abc import Sequence
 from enum import IntEnum
 from typing import Final
 
 import msgspec
 
-from ropewalk.core.chain import Position
+from ropewalk.core.chain import Head, Position
 from ropewalk.core.machine import Event, Message
+from ropewalk.observability.traces import Step
 from ropewalk.runtime.calls.leader_protocol import SubmitEach
 from ropewalk.runtime.service.handles import Answers
 
@@ -18,22 +20,26 @@ class Verdict(IntEnum):
     """The outcome of a call. Its name in lower case is the metric's label."""
 
     UNUSED = 0
-    """The leader had the reply to this request id already, or has not answered."""
+    """The request is a retry, or the leader has not answered."""
     VALID = 1
     CONFLICT = 2
     """Something that the attempt read had changed."""
     CLOCK = 3
-    """The attempt read the clock, and the log's time had passed its own."""
+    """The command read the clock without a `Ticket`, or the log's time had passed its own."""
     SCHEMA = 4
-    """A migration or a split was running, or the attempt ran under another schema."""
+    """A migration, split, purge or restore was running."""
     RECORD_FULL = 5
     UNSUPPORTED = 6
-    """The command did something that an attempt can't express, such as setting a timer."""
+    """The command did something that an attempt can't express."""
     ERROR = 7
     TOO_LARGE = 8
     PAUSED = 9
     """Most recent attempts of this function had failed."""
     NO_COPY = 10
+    STALE = 11
+    """The attempt's state is too old, or is not in the leader's chain."""
+    RELEASE = 12
+    """The leader has other code."""
 
 
 class PageRead(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -47,50 +53,60 @@ class PageRead(msgspec.Struct, frozen=True, array_like=True, gc=False):
     rows: list[tuple[bytes, bytes]]
 
 
-class Attempt(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One run of the command `name` on a copy: all that it read, and all that came of it."""
+class Effects(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """What a command adds to its record besides writes: see `AppEvaluation.keep`."""
 
-    name: str
+    events: list[Event]
+    sent: list[Message]
+    first_enqueued: bytes
+    history_bytes: int
+
+
+class Attempt(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):
+    """One run of a command: all that it read, and all that came of it."""
+
+    summary: bytes
+    """The checksum of the command, by which a retry is recognized."""
     keys: list[bytes]
-    values: list[bytes | None]
-    pages: list[PageRead] | None
-    reads_clock: bool
-    reply: bytes
+    """The keys that it read, and the earlier id of its request."""
     writes: dict[bytes, bytes]
-    added_rows: dict[bytes, int] | None
-    """The change of each table's row count, by the count's key. As differences, inserts don't conflict."""
-    effects: tuple[list[Event], list[Message]] | None
+    reply: bytes
     size: int
-    """The bytes that its writes and effects add to a record."""
+    """The bytes that it adds to a record."""
+    reads_clock: bool = False
+    added_rows: dict[bytes, int] | None = None
+    """The change of each table's row count, by the count's key. As differences, inserts don't conflict."""
+    pages: list[PageRead] | None = None
+    effects: Effects | None = None
 
 
-class MergedAttempts(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The attempts of all requests of a batch. `whole` has their reads of the copy, and their writes."""
+class Ticket(msgspec.Struct, frozen=True, array_like=True):
+    """A batch's reserved place in the leader's queue, with its time. Its runs take the ids after `last_run_id`."""
 
-    whole: Attempt
-    summaries: list[bytes]
-    """The checksum of each command, by which a retry is recognized."""
-    replies: list[bytes]
-    effects: dict[int, tuple[list[Event], list[Message]]]
-    """The events and messages of the requests that have any, by index."""
-    returned: dict[str, int]
-    refused: dict[str, int]
-    """The number of calls with each outcome, by function."""
+    number: int
+    time_ns: int
+    last_run_id: int
+
+
+class Attempts(msgspec.Struct, frozen=True, array_like=True):
+    """An attempt or None for each request, on the state at `head`. None has read a key that an earlier one writes."""
+
+    attempts: list[Attempt | None]
+    head: Head
+    ticket: Ticket | None
+    has_checked_ids: bool
+    """True if the state had the stored replies, and none for a request with an attempt."""
 
 
 class SubmitAttempts(msgspec.Struct, frozen=True, array_like=True, tag=True):
-    """A batch of requests, with an attempt or None for each. The result is `Validated`, or that of `batch` alone."""
+    """A batch of requests with their attempts. The result is `Validated`, or that of `batch` alone."""
 
     batch: SubmitEach
-    attempts: msgspec.Raw
-    """For `ATTEMPTS`. The leader decodes them only if it doesn't take `merged`."""
-    merged: MergedAttempts | None
-    schema: bytes
-    """The checksum of the stored schema under which they ran."""
-    time_ns: int
-    """The time that they saw, or 0 if that doesn't matter."""
-    slot: int | None
-    """Where that time was announced: see `shared_memory.Announcements`."""
+    attempts: Attempts
+    spans: list[bytes]
+    """The trace context of each request, if any has one."""
+    callers: int
+    """The sender's calls in progress: see `runtime.partition.relief`."""
 
 
 class Validated(msgspec.Struct, frozen=True):
@@ -101,7 +117,13 @@ class Validated(msgspec.Struct, frozen=True):
     position: Position
     verdicts: bytes
     epoch: int
-    """The epoch of the leader's `shared_memory.ChangeRing`. A copy of another epoch is of no use."""
+    """The epoch of the leader's `shared_memory.ChangeRing`, or 0. A copy of another epoch is of no use."""
+    steps: Sequence[Step]
+    """The times of the record's append and apply, if a request is traced."""
+
+
+class ReserveTime(msgspec.Struct, frozen=True, array_like=True, tag=True):
+    """A request for a `Ticket`."""
 
 
 class ReadSlice(msgspec.Struct, frozen=True, array_like=True, tag=True):
@@ -111,5 +133,4 @@ class ReadSlice(msgspec.Struct, frozen=True, array_like=True, tag=True):
     is_first: bool
 
 
-ATTEMPTS: Final = msgspec.msgpack.Decoder(list[Attempt | None])
-REQUESTS: Final = msgspec.msgpack.Decoder(SubmitAttempts | ReadSlice)
+REQUESTS: Final = msgspec.msgpack.Decoder(SubmitAttempts | ReserveTime | ReadSlice)

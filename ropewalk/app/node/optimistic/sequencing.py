@@ -1,45 +1,58 @@
 """The leader's order of calls, which lets attempts read the clock.
 
-An attempt that has read the clock is valid only at that very time, and the log's time never goes back. So a worker
-announces the time at which it begins a batch, and the leader's clock stands there until the batch has arrived and
-run. Meanwhile later calls are held, since none may see a time before it began.
+An attempt that has read the clock is valid only at that very time, and the log's time never goes back. So a sender
+first reserves a place in the queue, and gets the leader's time. The log's time stands there until the batch has
+arrived and run. Meanwhile later calls are held, since none may see a time before it began.
 
     time        10         11              12             13
-    worker 1    announce ───────────────── send
-    worker 2               announce, send
+    sender 1    reserve ────────────────── send
+    sender 2               reserve, send
     leader                 hold 11         run 10, 11
 
-Nothing is held while no function reads the clock. The record's time is always that of its last command.
+Only the leader's clock counts. Nothing is held while no function reads the clock.
 """
 
 import asyncio
 from collections import deque
 from collections.abc import Callable, Collection, Mapping, Sequence
-from heapq import heappop, heappush
 from itertools import count, groupby
+from operator import attrgetter
 from typing import Any, Final, cast
 
-from ropewalk.app.node.optimistic.messages import Verdict
-from ropewalk.app.node.optimistic.shared_memory import Announcements
-from ropewalk.app.node.optimistic.validation import AttemptedRequests, ValidatingEvaluation
+import msgspec
+from opentelemetry import trace
+
+from ropewalk.app.node.optimistic.messages import Ticket, Verdict
+from ropewalk.app.node.optimistic.validation import AttemptedRequests, add_batch
+from ropewalk.app.state_machine.execution.evaluation import AppEvaluation
 from ropewalk.core.chain import Position
 from ropewalk.core.deduplication import Reply
 from ropewalk.core.machine import Failure, Request
 from ropewalk.core.partition import Partition
 from ropewalk.core.proposal import Proposal
+from ropewalk.core.trace_context import Traced, runs_of
 from ropewalk.errors import RopewalkError
+from ropewalk.net.request_batcher import BATCH_REQUESTS_MAX
 from ropewalk.net.resilience.admission import Priority
 from ropewalk.net.resilience.limits import ADMISSION_FLOOR
+from ropewalk.observability.traces import CONTEXTS_ONLY, Step, is_tracing
 from ropewalk.runtime.partition.calls import Bounds, Call, CallQueue, error_of
 from ropewalk.runtime.partition.evaluator import Evaluator
+from ropewalk.runtime.partition.group_commit import PEAK_MAX
 from ropewalk.runtime.partition.inbox import Arrival
 from ropewalk.runtime.service.handles import Answers
 
-HOLD_MAX_NS: Final = 200_000_000
-"""How long an announcement counts. A worker that is killed or stopped delays the other calls once, by this much."""
+HOLD_MAX_S: Final = 0.2
+"""How long a reservation counts. A sender that is killed or stopped delays the other calls once, by this much."""
 
-_RECHECK_S: Final = 0.01
-"""How often held calls are checked, if nothing arrives."""
+_TIMER_RETRY_S: Final = 0.01
+"""How often a timer that is due by the clock checks whether the log's time has reached it."""
+
+_SENDER_S: Final = 2.0
+"""How long after its last batch a sender counts for the leader's limits."""
+
+_TICKET_RUNS: Final = 2**31
+"""The first run number for tickets. A record's own runs have lower ones."""
 
 
 class BatchCall(Call, eq=False):
@@ -57,65 +70,76 @@ class BatchCall(Call, eq=False):
         self.answer(Answers(outcomes, position))
 
 
+class _Reservation(msgspec.Struct, eq=False):
+    """A ticket's place in the queue. It gets its batch's `call`, and has the calls that arrive `behind` it."""
+
+    time_ns: int
+    expiry: asyncio.TimerHandle
+    call: Call | None = None
+    behind: list[Call] = []
+
+
+def last_run_id(applied: Position, ticket_number: int) -> int:
+    """Return the id before a ticket's runs. Theirs are unique, and below those of the leader's later runs."""
+    return max(applied - 1, 0) << 32 | _TICKET_RUNS + ticket_number * BATCH_REQUESTS_MAX % _TICKET_RUNS
+
+
 class TimeOrderedQueue(CallQueue):
-    """A queue whose calls are in the order of their times: that of a batch's attempts, or else of the arrival.
+    """A queue in which a batch has the place of its ticket. `time_ns` is the leader's clock."""
 
-    `take` releases no held call, so the `next_time_ns` from just before it suits the first calls that it returns.
-    """
-
-    def __init__(
-        self, bounds: Bounds, announcements: Announcements, *, arrived: asyncio.Event, time_ns: Callable[[], int]
-    ) -> None:
+    def __init__(self, bounds: Bounds, *, arrived: asyncio.Event, time_ns: Callable[[], int]) -> None:
         self._event_loop = asyncio.get_running_loop()
         super().__init__(bounds, now_s=self._event_loop.time, arrived=arrived)
-        self._announcements, self._time_ns = announcements, time_ns
-        self._requests_floor = ADMISSION_FLOOR * announcements.workers
-        """The requests in progress that are always admitted: for each worker, as many as for a process alone."""
-        self._held: list[tuple[int, int, list[Call], bool]] = []
-        """A heap of the calls that wait for an earlier batch: their time, a number, and whether they need it."""
-        self._numbers = count()
-        self._released_ns = 0
-        """The time of the last call that has joined the queue. It is too late for any earlier batch."""
+        self._time_ns, self._numbers = time_ns, count()
+        self._held: dict[int, _Reservation] = {}
+        """The reservations by number, from the oldest on whose batch has yet to arrive."""
         self._timed: deque[tuple[int, Call]] = deque()
         """The batches in the queue that need their time, and have not run yet."""
-        self._recheck: asyncio.TimerHandle | None = None
-        # An attempt costs a fraction of a run, so a record pays off only with that many more of them.
-        self.peak_max *= announcements.workers
+        self._senders: dict[bytes, float] = {}
+        """When each recent sender's last batch arrived."""
 
-    def count_callers(self, calls: Collection[Call]) -> int:
-        return sum([len(call.requests) if isinstance(call, BatchCall) else 1 for call in calls])
+    def reserve(self, applied: Position) -> Ticket:
+        """Hold the calls that arrive from now on, until a batch comes with the ticket that this returns."""
+        # The calls ahead of it see an earlier time, so that their timers don't tie with its own.
+        number, time_ns = next(self._numbers), self._time_ns() + 1
+        self._held[number] = _Reservation(time_ns, self._event_loop.call_later(HOLD_MAX_S, self.give_up, number))
+        return Ticket(number, time_ns, last_run_id(applied, number))
 
-    @property
-    def waiting_callers(self) -> int:
-        return self.count_callers(self._waiting)
+    def give_up(self, number: int) -> None:
+        """Stop waiting for a ticket's batch, unless it is in the queue."""
+        if (reservation := self._held.get(number)) is not None and reservation.call is None:
+            reservation.time_ns = 0
+            self._release_due()
 
-    @property
-    def fills_record(self) -> bool:
-        requests_max = min(self._requests_floor, self._bounds.batch_requests_max)
-        return super().fills_record and 2 * self._requests >= requests_max
-
-    def next_time_ns(self) -> int:
-        """Return the time for the next call: the clock's, but no later than that of a batch that has yet to run."""
+    def next_time_ns(self, call: Call | None) -> int:
+        """Return the time for the next call: the clock's, but none after that of a batch that has yet to run."""
         while self._timed and self._timed[0][1].answers.done():
             self._timed.popleft()
         now_ns = self._time_ns()
         if self._timed:
-            return min(now_ns, self._timed[0][0])
-        announced_ns = self._announced_ns(now_ns)
-        return min(announced_ns, self._held[0][0]) if self._held else announced_ns
+            time_ns, batch = self._timed[0]
+            # An operator may have set the time back.
+            return min(now_ns + 1, time_ns) if call is batch else min(now_ns, time_ns - 1)
+        return min(now_ns, next(iter(self._held.values())).time_ns - 1) if self._held else now_ns
 
-    def note_run(self, call: Call) -> bool:
-        """Let the time pass a call that has run. Return True if it has stood for that call."""
-        has_stood = bool(self._timed) and self._timed[0][1] is call
-        if has_stood:
+    @property
+    def first(self) -> Call | None:
+        """The call that `take` returns first."""
+        return self._waiting[0] if self._waiting else None
+
+    def is_timed(self, call: Call) -> bool:
+        """Return True if the time stands for this call."""
+        return bool(self._timed) and self._timed[0][1] is call
+
+    def note_run(self, call: Call) -> None:
+        """Let the time pass a call that has run."""
+        if self.is_timed(call):
             self._timed.popleft()
-        return has_stood
 
     def stop_holding(self) -> None:
-        """Let the time pass all batches that have begun."""
-        self._release_until(None)
+        """Let the time pass all batches that have a ticket."""
+        self._release_due(is_forced=True)
         self._timed.clear()
-        self._released_ns = self._time_ns()
 
     def put_back_behind(self, others: int, calls: Sequence[Call]) -> None:
         """Return calls that were just taken to the queue, behind so many others."""
@@ -123,77 +147,108 @@ class TimeOrderedQueue(CallQueue):
         self.put_back(calls)
         self._waiting.rotate(others)
 
+    def count_callers(self, calls: Collection[Call]) -> int:
+        if not self._senders:
+            return len(calls)
+        return sum([len(call.requests) if type(call) is BatchCall else 1 for call in calls])
+
+    @property
+    def waiting_callers(self) -> int:
+        return self.count_callers(self._waiting)
+
+    @property
+    def fills_record(self) -> bool:
+        # An attempt costs a fraction of a run, so a record pays off only with that many more of them.
+        requests_min = min(ADMISSION_FLOOR * len(self._senders), self._bounds.batch_requests_max) / 2
+        return super().fills_record and self._requests >= requests_min
+
     def admit(
         self, requests: Sequence[Request], vet: Callable[[bytes], None], *, deadline_s: float, priority: Priority
     ) -> Call:
         if not isinstance(requests, AttemptedRequests):
             return super().admit(requests, vet, deadline_s=deadline_s, priority=priority)
+        is_new, self._senders[requests.sender] = requests.sender not in self._senders, self._now_s()
+        if is_new:
+            self._count_senders()
         self._check_room(len(requests), priority)
-        # A worker has the leader's code, and attempts only what callers may send.
-        if requests.merged is None:
-            for request, attempt in zip(requests, requests.attempts, strict=True):
-                if attempt is None:
-                    vet(request.command)
-        self.offer(call := BatchCall(requests, self._now_s() + deadline_s, self._event_loop.create_future()))
+        # A sender has the leader's code, and attempts only what callers may send.
+        for request, attempt in zip(requests, requests.sent.attempts, strict=True):
+            if attempt is None:
+                vet(request.command)
+        answers = self._event_loop.create_future()
+        super().offer(call := BatchCall(requests, self._now_s() + deadline_s, answers, span=trace.INVALID_SPAN))
+        ticket = requests.sent.ticket
+        if ticket is not None and (reservation := self._held.get(ticket.number)) and reservation.time_ns:
+            reservation.call = self._waiting.pop()
+            self._release_due()
+        elif self._held:
+            self._hold_last(1)
         return call
 
     def admit_each(self, *arguments: Any, **terms: Any) -> "list[asyncio.Future[Answers]] | None":
         before = len(self._waiting)
         futures = super().admit_each(*arguments, **terms)
-        self._hold_last(len(self._waiting) - before, 0)
+        if self._held:
+            self._hold_last(len(self._waiting) - before)
         return futures
 
     def offer(self, call: Call) -> None:
         super().offer(call)
-        self._hold_last(1, call.requests.time_ns if isinstance(call.requests, AttemptedRequests) else 0)
+        if self._held:
+            self._hold_last(1)
+
+    def finish(self, calls: Sequence[Call], *, took_s: float, append_s: float = 0.0) -> None:
+        if self._senders and min(self._senders.values()) < self._now_s() - _SENDER_S:
+            self._count_senders()
+        super().finish(calls, took_s=took_s, append_s=append_s)
 
     def fail_all(self, *, waiting: RopewalkError, in_flight: RopewalkError) -> None:
-        self._release_until(None)
+        self.stop_holding()
         super().fail_all(waiting=waiting, in_flight=in_flight)
 
-    def _check_room(self, count: int, priority: Priority) -> None:
-        # A refusal would waste the workers' runs.
-        if self._requests + count > self._requests_floor:
-            super()._check_room(count, priority)
+    def traces_of(self, calls: Sequence[Call]) -> Sequence[Traced]:
+        runs, first = [*super().traces_of(calls)], 1
+        for call in calls if self._senders else ():
+            batch = call.requests
+            if isinstance(batch, AttemptedRequests) and batch.spans and (CONTEXTS_ONLY.get() or is_tracing()):
+                runs += runs_of(enumerate(map(batch.spans.__getitem__, batch.order), first))
+            first += len(batch)
+        return sorted(runs, key=attrgetter("first"))
+
+    def note_steps(self, calls: Sequence[Call], steps: Sequence[Step]) -> None:
+        for call in calls if self._senders else ():
+            if isinstance(batch := call.requests, AttemptedRequests) and batch.spans:
+                batch.steps = steps
+
+    def _count_senders(self) -> None:
+        since_s = self._now_s() - _SENDER_S
+        self._senders = {sender: at_s for sender, at_s in self._senders.items() if at_s >= since_s}
+        self.peak_max = PEAK_MAX * (1 + len(self._senders))
+        self.admission.share_among(1 + len(self._senders))
 
     def _drop_gone(self) -> None:
         if self._can_drop:
-            self._release_until(None)
+            self.stop_holding()
         super()._drop_gone()
 
-    def _hold_last(self, number: int, time_ns: int) -> None:
-        """Move the calls that have just arrived to their place in time."""
-        now_ns = self._time_ns()
-        # An operator may have set the time back.
-        self._released_ns = min(self._released_ns, now_ns)
-        is_timed = time_ns > 0 and self._released_ns <= time_ns <= now_ns
-        calls = [self._waiting.pop() for _ in range(number)][::-1]
-        heappush(self._held, (time_ns if is_timed else now_ns, next(self._numbers), calls, is_timed))
-        self._release_due(now_ns)
+    def _hold_last(self, number: int) -> None:
+        """Move the calls that have just arrived behind the newest reservation."""
+        next(reversed(self._held.values())).behind += [self._waiting.pop() for _ in range(number)][::-1]
 
-    def _announced_ns(self, now_ns: int) -> int:
-        return self._announcements.earliest_ns(max(self._released_ns, now_ns - HOLD_MAX_NS), now_ns)
-
-    def _release_due(self, now_ns: int) -> None:
-        announced_ns = self._announced_ns(now_ns)
-        self._release_until(None if announced_ns == now_ns else announced_ns)
-        if self._held and self._recheck is None:
-            self._recheck = self._event_loop.call_later(_RECHECK_S, self._check_again)
-
-    def _check_again(self) -> None:
-        self._recheck = None
-        self._release_due(self._time_ns())
-
-    def _release_until(self, until_ns: int | None) -> None:
-        while self._held and (until_ns is None or self._held[0][0] <= until_ns):
-            time_ns, _, calls, is_timed = heappop(self._held)
-            self._released_ns = max(self._released_ns, time_ns)
+    def _release_due(self, *, is_forced: bool = False) -> None:
+        for number, reservation in [*self._held.items()]:
+            calls = reservation.behind
+            if reservation.call is not None:
+                calls.insert(0, reservation.call)
+                self._timed.append((reservation.time_ns, reservation.call))
+            elif reservation.time_ns and not is_forced:
+                return
+            del self._held[number]
+            reservation.expiry.cancel()
             for call in calls:
-                # A wait for another worker is no sign that this one is overloaded.
+                # A wait for another process is no sign that this one is overloaded.
                 call.offered_s = self._now_s()
             self._waiting += calls
-            if is_timed:
-                self._timed.append((time_ns, calls[0]))
             self.arrived.set()
 
 
@@ -203,10 +258,12 @@ class BatchEvaluator(Evaluator):
     _queue: TimeOrderedQueue
 
     def __init__(self, partition: Partition, queue: TimeOrderedQueue) -> None:
-        super().__init__(partition, queue, time_ns=lambda: max(queue.next_time_ns(), partition.time_ns))
+        super().__init__(partition, queue, time_ns=lambda: self._time_of(self._taken or queue.first))
+        self._taken: Call | None = None
+        """The first of the calls that `finish` is running."""
 
     def delay_s(self, wakes_at_ns: int) -> float:
-        return _RECHECK_S if self._time_ns() < wakes_at_ns else 0.0
+        return _TIMER_RETRY_S if self._time_ns() < wakes_at_ns else 0.0
 
     def finish(
         self,
@@ -219,19 +276,31 @@ class BatchEvaluator(Evaluator):
         if arrivals:
             # A message must not be received before it was sent.
             self._queue.stop_holding()
-        return super().finish(calls, arrivals, congested, is_ahead=is_ahead)
+        self._taken = calls[0] if calls else None
+        try:
+            return super().finish(calls, arrivals, congested, is_ahead=is_ahead)
+        finally:
+            self._taken = None
+
+    def _time_of(self, call: Call | None) -> int:
+        return max(self._queue.next_time_ns(call), self._partition.time_ns)
 
     def _run(self, proposal: Proposal, calls: Sequence[Call]) -> None:
-        evaluation, queue, done = cast(ValidatingEvaluation, proposal.evaluation), self._queue, 0
+        if BatchCall not in map(type, calls):
+            super()._run(proposal, calls)
+            return
+        evaluation, queue, done = cast(AppEvaluation, proposal.evaluation), self._queue, 0
         if evaluation.waiting is not None or evaluation.is_exclusive:
             queue.stop_holding()
             super()._run(proposal, [call for call in calls if not self._divide(call)])
             return
         has_stood = False
-        for batch_call, group in groupby(calls, lambda call: call if isinstance(call, BatchCall) else None):
-            if has_stood and not evaluation.move_to(self._time_ns()):
-                break
+        for batch_call, group in groupby(calls, lambda call: call if type(call) is BatchCall else None):
             part, before = [*group], len(self.ahead)
+            is_timed = queue.is_timed(part[0])
+            # The first call runs in any case, or a record might take none.
+            if (has_stood or is_timed) and not self._move(proposal, part[0]) and done:
+                break
             if batch_call is None:
                 super()._run(proposal, part)
             else:
@@ -240,28 +309,39 @@ class BatchEvaluator(Evaluator):
             if left := len(part) - (len(self.ahead) - before):
                 queue.put_back_behind(left, calls[done:])
                 return
-            has_stood = queue.note_run(part[0])
+            queue.note_run(part[0])
+            has_stood = is_timed
         queue.put_back(calls[done:])
 
+    def _move(self, proposal: Proposal, call: Call) -> bool:
+        """Advance a record's time for a call, and return True. Return False if the call needs a later record."""
+        evaluation, time_ns = cast(AppEvaluation, proposal.evaluation), self._time_of(call)
+        return time_ns <= evaluation.time_ns or evaluation.move_to(time_ns)
+
     def _run_batch(self, proposal: Proposal, call: Call) -> None:
-        evaluation, batch = cast(ValidatingEvaluation, proposal.evaluation), cast(AttemptedRequests, call.requests)
-        merged = batch.merged
-        if merged is not None and proposal.are_new(batch) and evaluation.take_merged(batch, merged):
-            proposal.add_answered(batch, merged.summaries, merged.replies)
-            self.ahead.append(call)
-            self.has_begun = True
+        batch = cast(AttemptedRequests, call.requests)
+        # A follower may have applied the record that is still in flight here.
+        is_early = self._appending is not None and batch.sent.head.position > self._partition.applied.position
+        if is_early or (proposal.evaluation.is_full and proposal.requests):
+            self._queue.put_back([call])
             return
-        evaluation.use_attempts(batch)
-        try:
-            super()._run(proposal, [call])
-        finally:
-            evaluation.use_attempts(None)
+        self.ahead.append(call)
+        self.has_begun = True
+        add_batch(self._partition, proposal, batch)
 
     def _divide(self, call: Call) -> bool:
         """Have a batch's requests queued one by one, and return True. After a split, each may wait for locks."""
-        if not isinstance(call.requests, AttemptedRequests):
+        if not isinstance(batch := call.requests, AttemptedRequests):
             return False
-        call.requests.verdicts[:] = [Verdict.RECORD_FULL] * len(call.requests)
+        batch.verdicts[:] = [Verdict.RECORD_FULL] * len(batch)
         self._queue.suspend(call)
-        call.answer(Answers([None] * len(call.requests), self._partition.applied.position))
+        call.answer(Answers([None] * len(batch), self._partition.applied.position))
         return True
+
+
+def sequencer(
+    partition: Partition, bounds: Bounds, arrived: asyncio.Event, time_ns: Callable[[], int]
+) -> tuple[CallQueue, Evaluator]:
+    """Return a new leader's queue and evaluator: see `runtime.partition.evaluator.Sequencer`."""
+    queue = TimeOrderedQueue(bounds, arrived=arrived, time_ns=time_ns)
+    return queue, BatchEvaluator(partition, queue)

@@ -1,21 +1,18 @@
 """The effect of `--optimistic` on an app's service. Apply it before the workers are forked."""
 
-from functools import partial
 from typing import Final, cast
 
 import msgspec
 
 from ropewalk.app.callables.registry import APP_CODE
-from ropewalk.app.node.optimistic.forwarding import AttemptHistory, AttemptingPartition
-from ropewalk.app.node.optimistic.messages import Verdict
-from ropewalk.app.node.optimistic.server import AttemptServer, ValidatingMachine
-from ropewalk.app.node.optimistic.shared_memory import Announcements, ChangeRing
+from ropewalk.app.node.optimistic.shared_memory import ChangeRing
 from ropewalk.app.node.optimistic.store_copy import PublishingStore, StoreCopy
+from ropewalk.app.node.optimistic.workers import WorkerOffloading
 from ropewalk.app.state_machine.machine import AppMachine
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.host.system import now_ns
-from ropewalk.observability.metrics import APP_ATTEMPTS
-from ropewalk.runtime.service.extensions import CALLED_WORKERS, REMOTE_PARTITION, RPC_SERVER, extend
+from ropewalk.runtime.calls.offloading import TO_WORKERS
+from ropewalk.runtime.service.extensions import CALLED_WORKERS, extend
 from ropewalk.runtime.service.service import Service
 from ropewalk.storage.local.files import FileSegmentStore, ForeignFiles
 from ropewalk.storage.local.memory import MemorySegmentStore
@@ -50,25 +47,21 @@ def with_attempts(
     service: Service, workers: int, *, is_alone: bool = True, ring: ChangeRing | None = None
 ) -> Service:
     """Return an app's service whose workers run its commands. If it `is_alone` on its node, worker 0 leads it."""
-    changes, announcements, history = ring or ChangeRing(), Announcements(workers), AttemptHistory()
-    APP_ATTEMPTS[service.name] = lambda: {
-        (name, Verdict(verdict).name.lower()): count for (name, verdict), count in history.counts.copy().items()
-    }
+    changes = ring or ChangeRing()
 
     def leading_machine(shelf: SegmentStore, place: PartitionId) -> AppMachine:
         plain = cast(AppMachine, service.machine(shelf, place))
-        folder = shelf.real_folder if isinstance(shelf, FileSegmentStore) else ""
-        return ValidatingMachine(plain.code, PublishingStore.like(plain.store, changes), place, announcements, folder)
+        store = PublishingStore.like(plain.store, changes)
+        store.folder = shelf.real_folder if isinstance(shelf, FileSegmentStore) else ""
+        return AppMachine(plain.code, store, place, now_ns=now_ns)
 
     def copying_machine(folder: str) -> AppMachine:
         plain = _machine_of(service, cast(SegmentStore, ForeignFiles(folder)))
         return AppMachine(plain.code, StoreCopy.like(plain.store, changes), plain.place, now_ns=now_ns)
 
-    handle = partial(AttemptingPartition, machine_on=copying_machine, announcements=announcements, history=history)
     return extend(
         msgspec.structs.replace(service, machine=leading_machine),
-        REMOTE_PARTITION.to(handle),
-        RPC_SERVER.to(AttemptServer),
+        TO_WORKERS.to(WorkerOffloading(copying_machine)),
         CALLED_WORKERS.to(range(1 if is_alone and workers >= _DEDICATED_LEADER_WORKERS else 0, workers)),
     )
 

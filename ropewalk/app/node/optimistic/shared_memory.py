@@ -1,7 +1,7 @@
-"""Two structures in memory that all workers of a node inherit from their supervisor.
+"""A ring of the leader's changes, in memory that all workers of a node inherit from their supervisor.
 
-Neither has a lock, so a process that is killed or stopped blocks no other. A reader may see a torn or outdated value.
-That makes attempts invalid, and changes no answer.
+It has no lock, so a process that is killed or stopped blocks no other. A reader notices a torn or overwritten entry
+by its checksum.
 """
 
 import secrets
@@ -12,9 +12,6 @@ from zlib import crc32
 
 RING_BYTES: Final = 16 * 1_048_576
 """A few seconds of a busy leader's writes. A worker that falls further behind needs a new copy."""
-
-_SLOTS_PER_WORKER: Final = 4
-"""The batches that a worker may have sent before the leader reads the first."""
 
 _WORD_BYTES: Final = 8
 _EPOCH, _END = range(2)
@@ -86,33 +83,3 @@ class ChangeRing:
                 raise ChangesLost
             offset = body + size
         return entries, position + offset
-
-
-class Announcements:
-    """The times of the batches that workers have begun, and that the leader has yet to receive."""
-
-    def __init__(self, workers: int) -> None:
-        self.workers = workers
-        self._times_ns = memoryview(mmap(-1, workers * _SLOTS_PER_WORKER * _WORD_BYTES)).cast("q")
-        self._none = self._times_ns.tobytes()
-        """The slots' bytes without any announcement, as they are while no function reads the clock."""
-        self._count = 0
-        """How many batches this process has announced."""
-
-    def announce(self, worker: int, time_ns: int) -> int:
-        """Ask the leader to keep the log's time from passing a batch's. Return the slot for `withdraw`."""
-        self._count += 1
-        slot = worker * _SLOTS_PER_WORKER + self._count % _SLOTS_PER_WORKER
-        self._times_ns[slot] = time_ns
-        return slot
-
-    def withdraw(self, slot: int, time_ns: int) -> None:
-        """End an announcement, unless a later one has its slot."""
-        if self._times_ns[slot] == time_ns:
-            self._times_ns[slot] = 0
-
-    def earliest_ns(self, since_ns: int, default_ns: int) -> int:
-        """Return the earliest announced time from `since_ns` on, but at most `default_ns`."""
-        if self._times_ns.tobytes() == self._none:
-            return default_ns
-        return min([default_ns, *filter(max(since_ns, 1).__le__, self._times_ns)])

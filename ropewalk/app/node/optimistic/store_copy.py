@@ -5,6 +5,9 @@
                 files ◄── read in place
 
 A copy flushes and compacts nothing. Any change that the ring can't express ends its epoch, and all copies begin anew.
+
+Promise:    a copy has all writes up to its `head`, and otherwise only writes of later records.
+Checked by: tests/app/node/optimistic/test_store_copy.py
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -13,6 +16,7 @@ from typing import Final, Self
 import msgspec
 
 from ropewalk.app.node.optimistic.shared_memory import ChangeRing
+from ropewalk.core.chain import Head
 from ropewalk.core.lsm.empty_ranges import EmptyRanges
 from ropewalk.core.lsm.memtable import Memtable
 from ropewalk.core.lsm.ordered_store import Flush, OrderedStore, SavedRun, saved_run
@@ -22,15 +26,19 @@ SLICE_BYTES: Final = 1_048_576
 """Encoding a slice stops the leader for a few milliseconds. Each takes a round trip, which is slow under load."""
 
 
-class _Layout(msgspec.Struct, frozen=True):
+class _Layout(msgspec.Struct, frozen=True, tag=True):
     """A store's files, and how many full memtables it has yet to flush."""
 
     runs: list[SavedRun]
     flushes: int
 
 
-_CHANGES: Final = msgspec.msgpack.Decoder(list[bytes] | _Layout | None)
-"""An entry of the ring: alternating keys and values, a new layout, or None where the memtable was frozen."""
+class _Applied(msgspec.Struct, frozen=True, tag=True):
+    head: Head
+
+
+_CHANGES: Final = msgspec.msgpack.Decoder(list[bytes] | _Layout | _Applied | None)
+"""An entry of the ring: alternating keys and values, a layout, a record's end, or None where the memtable froze."""
 
 
 class Slice(msgspec.Struct, frozen=True):
@@ -38,6 +46,7 @@ class Slice(msgspec.Struct, frozen=True):
 
     epoch: int
     position: int
+    head: Head
     folder: str
     rows: list[bytes]
     ends_memtable: bool = False
@@ -62,17 +71,20 @@ class _RingStore(OrderedStore):
 class PublishingStore(_RingStore):
     """The leader's store. It writes to the ring only once a worker has asked for a copy."""
 
+    folder = ""
+    """Where its files are."""
+
     _published: object = None
     """A summary of the last layout in the ring."""
 
-    def slices(self, folder: str, slice_bytes: int = SLICE_BYTES) -> Iterator[Slice]:
-        """Yield the store as it is at the first step. There are no slices while a split hides rows."""
+    def slices(self, head: Head, slice_bytes: int = SLICE_BYTES) -> Iterator[Slice]:
+        """Yield the store as it is at the first step, at `head`. There are no slices while a split hides rows."""
         if self._hides is not None:
             return
         # The store of an earlier recovery may have ended this one's epoch.
         if not self.epoch or self.epoch != self.ring.epoch:
             self.epoch = self.ring.begin_epoch()
-        start, layout = Slice(self.epoch, self.ring.end, folder, []), self._layout()
+        start, layout = Slice(self.epoch, self.ring.end, head, self.folder, []), self._layout()
         # Two lists of references take less memory than a dict, and share the keys and values.
         memtables = [([*each.rows], [*each.rows.values()]) for each in reversed(self._memtables())]
         for number, (keys, values) in enumerate(memtables, 1):
@@ -88,6 +100,10 @@ class PublishingStore(_RingStore):
             yield msgspec.structs.replace(
                 start, rows=rows, ends_memtable=not is_last, layout=layout if is_last else None
             )
+
+    def end_record(self, head: Head) -> None:
+        """Tell the copies that they have all writes up to a head."""
+        self._publish(_Applied(head))
 
     def stop_publishing(self) -> None:
         """Make all workers drop their copies."""
@@ -137,13 +153,15 @@ class PublishingStore(_RingStore):
     def _layout(self) -> _Layout:
         return _Layout([*map(saved_run, self._runs)], len(self._flushes))
 
-    def _publish(self, change: Sequence[bytes] | _Layout | None) -> None:
+    def _publish(self, change: Sequence[bytes] | _Layout | _Applied | None) -> None:
         if self.epoch and not self.ring.append(msgspec.msgpack.encode(change)):
             self.stop_publishing()
 
 
 class StoreCopy(_RingStore):
     """A worker's copy of the leader's store. It is whole once it has an `epoch`."""
+
+    head = Head()
 
     def add_slice(self, part: Slice) -> None:
         """Add the next slice of the leader's store."""
@@ -152,7 +170,7 @@ class StoreCopy(_RingStore):
             self._freeze()
         if part.layout is not None:
             self._adopt(part.layout)
-            self.epoch, self.position = part.epoch, part.position
+            self.epoch, self.position, self.head = part.epoch, part.position, part.head
 
     def catch_up(self) -> None:
         """Apply the leader's latest changes. Raises ChangesLost."""
@@ -160,6 +178,8 @@ class StoreCopy(_RingStore):
         for change in map(_CHANGES.decode, entries):
             if isinstance(change, list):
                 self.put_all(change)
+            elif isinstance(change, _Applied):
+                self.head = change.head
             elif change is None:
                 self._freeze()
             else:

@@ -105,12 +105,16 @@ class Output(msgspec.Struct, array_like=True, gc=False):
 
 
 class AppRoutes(msgspec.Struct, frozen=True, array_like=True):
-    """An app's rules by path, its newest map, and the partitions that the sender leads."""
+    """An app's rules by path, its newest map, and the partitions that the sender leads.
+
+    A leader that `is_crowded` wants its calls spread over the nodes: see `runtime.partition.relief`.
+    """
 
     commands: dict[bytes, RoutingRule]
     queries: dict[bytes, RoutingRule]
     partitioning: Partitioning
     leads: list[int]
+    is_crowded: bool = False
 
 
 class ProcessStatus(msgspec.Struct, frozen=True, array_like=True):

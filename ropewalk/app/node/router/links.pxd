@@ -11,7 +11,7 @@ cdef class LinkTable:
     cdef bint is_closing
     cdef readonly Py_ssize_t batch_min
     cdef Py_ssize_t _turn, _arrivals
-    cdef list _links, _usable
+    cdef list _links, _usable, _rotation
     cdef dict _apps, _leaders, _routes
 
     @cython.locals(link=NodeLink, entry=tuple, route=routes.FunctionRoute, leaders=list, partition=Py_ssize_t)

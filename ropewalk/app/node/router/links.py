@@ -53,6 +53,9 @@ _PAUSE_BATCH_MIN: Final = 8
 They would wait for their batch anyway, and the router then wakes once for many.
 """
 
+_RELIEVING_LINKS: Final = 3
+"""With so many other links, a crowded leader gets no calls. It has enough work with those that they forward."""
+
 _SILENT_TICKS: Final = 10
 """A process is silent after a second without a heartbeat."""
 
@@ -86,6 +89,8 @@ class LinkTable:
         self._links: list[NodeLink] = []
         """Ordered by their last change of status, so that the newest claim to a partition wins."""
         self._usable: list[NodeLink] = []
+        self._rotation: list[NodeLink] = []
+        """The links that take turns with the requests that have no leader."""
         self._apps: dict[str, AppRoutes] = {}
         self._leaders: dict[str, list[NodeLink | None]] = {}
         self._routes: dict[bytes, tuple[FunctionRoute, list[NodeLink | None]]] = {}
@@ -104,10 +109,10 @@ class LinkTable:
             if partition >= 0:
                 link = leaders[partition]
         if link is None:
-            if not self._usable:
+            if not self._rotation:
                 return None
-            self._turn = (self._turn + 1) % len(self._usable)
-            link = self._usable[self._turn]
+            self._turn = (self._turn + 1) % len(self._rotation)
+            link = self._rotation[self._turn]
         link.add(request, requester, entry is not None)
         if self.batch_min >= _PAUSE_BATCH_MIN:
             self._arrivals += 1
@@ -163,7 +168,7 @@ class LinkTable:
         self._usable = [each for each in willing if not each.is_silent] or willing
         claims = [(link, name, app) for link in self._usable for name, app in link.status.apps.items()]
         apps = {
-            name: msgspec.structs.replace(app, leads=[])
+            name: msgspec.structs.replace(app, leads=[], is_crowded=False)
             for _, name, app in sorted(claims, key=lambda each: count_of(each[2].partitioning))
         }
         if apps and apps != self._apps:
@@ -171,8 +176,11 @@ class LinkTable:
         for leaders in self._leaders.values():
             leaders[:] = [None] * len(leaders)
         for link, name, app in claims:
-            for partition in app.leads:
+            for partition in () if app.is_crowded else app.leads:
                 self._leaders[name][partition] = link
+        crowded = [link for link, _, app in claims if app.is_crowded]
+        others = [each for each in self._usable if each not in crowded]
+        self._rotation = others if len(others) >= _RELIEVING_LINKS else self._usable
         self.resize_batches()
 
     def _set_routes(self, apps: dict[str, AppRoutes]) -> None:
@@ -194,8 +202,8 @@ class LinkTable:
 
     def _is_replaced(self, link: "NodeLink") -> bool:
         for name, app in link.status.apps.items():
-            leaders = dict(enumerate(self._leaders.get(name, ())))
-            if {*map(leaders.get, app.leads)} - {None, link}:
+            others = [each.status.apps.get(name) for each in self._usable if each is not link]
+            if any(each is not None and {*each.leads} & {*app.leads} for each in others):
                 return True
         return False
 

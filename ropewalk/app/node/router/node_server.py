@@ -42,7 +42,7 @@ from ropewalk.http.server import accepting, host_check_of, listening_url, node_c
 from ropewalk.net.listener import open_listener
 from ropewalk.net.unix_sockets import short_address
 from ropewalk.net.urls import is_local_host
-from ropewalk.runtime.calls.placed_partition import replica_of
+from ropewalk.runtime.calls.placed_partition import relief_of, replica_of
 from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.service.extensions import CALLED_WORKERS
 from ropewalk.runtime.service.operations import Operation
@@ -140,7 +140,8 @@ class _LinkAcceptor:
             leads = [number for number, each in enumerate(replicas) if each is not None and each.leads]
             if CALLED_WORKERS.of(node.service) and count_of(node.partitioning) == 1:
                 leads = []
-            apps[name] = replace(routes, partitioning=node.partitioning, leads=leads)
+            is_crowded = (relief := relief_of(node.partitions)) is not None and relief.is_crowded
+            apps[name] = replace(routes, partitioning=node.partitioning, leads=leads, is_crowded=is_crowded)
         number, count = (0, 1) if self.worker is None else (self.worker.number, self.worker.count)
         is_revoked = credential is not None and not self._is_valid(credential)
         return ProcessStatus(apps, number, count, self._connections.is_closing or is_revoked, release=RELEASE)

@@ -53,7 +53,7 @@ from ropewalk.http.requests import (
 from ropewalk.net.disconnects import CALLER
 from ropewalk.observability.traces import traces_all
 from ropewalk.runtime.calls.dispatch import Dispatch, Outcomes
-from ropewalk.runtime.calls.placed_partition import replica_of
+from ropewalk.runtime.calls.placed_partition import relief_of, replica_of
 from ropewalk.runtime.calls.read_dispatch import ReadDispatch, ReadOutcomes
 from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.service.extensions import CALLED_WORKERS
@@ -160,6 +160,9 @@ async def _handle(routes: _Routes, changes: bool, node: Node, http: HttpRequest)
     if (called := CALLED_WORKERS.of(node.service)) and len(leads) == 1 and node.cluster.worker is not None:
         # A client then divides its calls by their keys, as if each of these workers led a partition.
         leads = [number == node.cluster.worker.number for number in called]
+    elif (relief := relief_of(node.partitions)) is not None and relief.is_crowded:
+        # A client that knows no leader balances its calls over all its URLs.
+        leads = [False]
     # A map may name other tenants' keys. Without it, a client's calls are only forwarded more often.
     may_see = caller is None or (caller.may("read") and not caller.only)
     shown = partitioning if may_see and isinstance(partitioning, PartitionMap) else None

@@ -1,7 +1,7 @@
 """Names the running code for people: by ROPEWALK_RELEASE, or else by a checksum of its source files.
 
 `Registry.release` decides how stored values are read, and so ignores helpers and plain steps. This name covers them.
-It decides only which nodes are one release under `lead_on_traffic`.
+It decides which nodes are one release under `lead_on_traffic`, and which followers may run commands.
 
 Checked by: tests/app/test_exceptions.py
 """
@@ -21,6 +21,7 @@ from typing import Final
 
 from ropewalk.app.callables.registry import Registry
 from ropewalk.core.codec import checksum
+from ropewalk.core.release_skew import RELEASE
 from ropewalk.observability.tracebacks import is_users, short_text
 from ropewalk.runtime.determinism.code_fingerprint import reached_objects
 
@@ -36,12 +37,31 @@ def name_release(code: Registry) -> None:
     """Give an app's meters the name and the folders of its code, unless they have them."""
     if code.meters.release:
         return
-    names = {getattr(inspect.unwrap(each.function), "__module__", "") or "" for each in code.functions.values()}
-    names |= {each.row_type.__module__ for each in code.tables.values()}
+    names = _modules_of(code)
     files = (_file_of(name.partition(".")[0]) or _file_of(name) for name in names)
     roots = code.meters.roots = tuple({each.removesuffix("__init__.py") for each in files if each})
     given = short_text(os.environ.get(RELEASE_VARIABLE, "").strip()[:_NAME_CHARS_MAX])
     code.meters.release = given or checksum(*_sources(names, roots) or [code.release]).hex()[:7]
+
+
+def installation_checksum(code: Registry) -> bytes:
+    """Return a checksum that is equal on nodes with the same app, release name, Python and installed packages."""
+    name_release(code)
+    packages = set()
+    for folder in sys.path:
+        # Their names have the versions, and listing them is a hundred times faster than `importlib.metadata`.
+        with suppress(OSError):
+            packages |= {each for each in os.listdir(folder or ".") if each.endswith((".dist-info", ".egg-info"))}
+    apps = sorted({(name, each.release) for name, each in code.colocated.items()})
+    facts = RELEASE, sys.version_info[:3], sorted(packages), code.meters.release, code.release, apps
+    # A name that is given may be the same for different sources.
+    sources = _sources(_modules_of(code), code.meters.roots) if os.environ.get(RELEASE_VARIABLE) else []
+    return checksum(ascii(facts).encode(), *sources)
+
+
+def _modules_of(code: Registry) -> set[str]:
+    names = {getattr(inspect.unwrap(each.function), "__module__", "") or "" for each in code.functions.values()}
+    return names | {each.row_type.__module__ for each in code.tables.values()}
 
 
 def lazy_sources(code: Registry, definitions: object) -> list[bytes]:

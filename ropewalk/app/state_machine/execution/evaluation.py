@@ -308,6 +308,20 @@ class AppEvaluation:
         self.time_ns = max(self.time_ns, time_ns)
         return True
 
+    def move_to(self, time_ns: int) -> bool:
+        """Set a later time for the next commands, and return True. Return False if they need a later record."""
+        # Only a successor knows of the timers from earlier records.
+        first_timer = self._leader.applied.queue_start
+        if not self.is_routine or (first_timer and due_ns_of(first_timer) <= time_ns):
+            return False
+        return self.advance(time_ns)
+
+    @property
+    def takes_attempts(self) -> bool:
+        """False if a command's outcome may depend on more than its request, its time and the store."""
+        is_special = self._may_reroute or self.waiting is not None or self._leader.link_lease is not None
+        return self.is_routine and not is_special and self._leader.applied.held_ns is None
+
     @property
     def histories(self) -> dict[bytes, VersionStore]:
         """The histories by their table's prefix. A later release's commit may arrive for a table that is unknown."""

@@ -137,6 +137,12 @@ def remind(account: int, other: int, cents: int) -> int:
 
 
 @app.command
+def remind_at_once(account: int, other: int, cents: int) -> None:
+    """The timers of one second have the same due time."""
+    reminder.using(at=app.now().replace(microsecond=0) + timedelta(seconds=1)).enqueue(account)
+
+
+@app.command
 def reminder(account: int) -> None:
     app.publish("reminded", str(account), None)
 

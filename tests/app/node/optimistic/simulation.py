@@ -1,11 +1,11 @@
-"""Workers under virtual time, with stale and damaged copies, lost messages and jumping clocks, against a serial run.
+"""Workers or followers in virtual time, with stale states, lost messages and jumping clocks, against a serial run.
 
 The model runs the commands one by one, in the order in which the leader has logged them.
 """
 
 import asyncio
 from collections import Counter, defaultdict
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, contextmanager
 from dataclasses import dataclass
 from random import Random
 
@@ -18,15 +18,16 @@ from ropewalk.app.node.optimistic.messages import MARK
 from ropewalk.app.node.optimistic.setup import with_attempts
 from ropewalk.app.node.optimistic.shared_memory import ChangeRing
 from ropewalk.app.node.optimistic.store_copy import StoreCopy
-from ropewalk.app.node.optimistic.validation import ValidatingEvaluation
-from ropewalk.core.machine import Request
+from ropewalk.app.state_machine.execution.evaluation import AppEvaluation
+from ropewalk.core.machine import NO_ID, Request
+from ropewalk.core.proposal import Proposal
 from ropewalk.errors import Failed, OutcomeUnknown
 from ropewalk.net.resilience.admission import DEFAULT_PRIORITY
 from ropewalk.observability.metrics import APP_ATTEMPTS
 from ropewalk.runtime.calls.dispatch import Dispatch
 from ropewalk.runtime.node.node import open_nodes
 from ropewalk.runtime.replicas.worker import Worker
-from ropewalk.storage.local.shared_memory import MemoryRpcTransport
+from ropewalk.storage.local.shared_memory import CommonLog, MemoryRpcTransport, SharedMemory
 from ropewalk.storage.urls import open_engine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.app.node.optimistic.bank import SHIPPED, app
@@ -42,6 +43,7 @@ MIX = {
     "stamp": 5,
     "sign": 1,
     "remind": 1,
+    "remind_at_once": 1,
     "order": 1,
     "fail": 0.3,
 }
@@ -52,7 +54,7 @@ class Model:
 
     def __init__(self):
         self.cents, self.notes, self.handles = dict.fromkeys(range(ACCOUNTS), 100), defaultdict(dict), {}
-        self.moved, self.versions, self.reminders, self.time_ns = [], defaultdict(list), 0, 0
+        self.moved, self.versions, self.reminders, self.time_ns = [], defaultdict(list), [], 0
         self.orders = []
 
     def transfer(self, account, other, cents):
@@ -90,9 +92,12 @@ class Model:
             self.versions[account].insert(0, cents)
         return cents
 
-    def remind(self, cents, **_):
-        self.reminders += 1
+    def remind(self, account, cents, **_):
+        self.reminders.append((self.time_ns + cents * 10**6, str(account)))
         return cents
+
+    def remind_at_once(self, account, **_):
+        self.reminders.append(((self.time_ns // 10**9 + 1) * 10**9, str(account)))
 
     def order(self, account, cents, **_):
         self.orders.append(account)
@@ -133,41 +138,56 @@ class FaultyTransport(MemoryRpcTransport):
         return await super().ask(name, request, deadline_s=deadline_s)
 
 
-def simulate(seed, *, has_faults=True, mix=MIX, batches=25, load=0):
-    """Raise AssertionError unless all answers are those of the serial run. Return the calls by outcome."""
-    return run_virtual(_simulate(Random(seed), has_faults, mix, batches, load))
-
-
-async def _simulate(random, has_faults, mix, batches, load):
-    loop, log, calls, skews_ns = virtual_loop(), [], [], [0] * WORKERS
-    loop.simulated_load = load
-    run, take_merged, catch_up = ValidatingEvaluation.run, ValidatingEvaluation.take_merged, StoreCopy.catch_up
+@contextmanager
+def logged_order():
+    """Yield a list of the id and the time of each request that a leader logs, and whether it ran there."""
+    log, run, add_answered = [], AppEvaluation.run, Proposal.add_answered
 
     def logging_run(record, command, caller=None, waiter=None, request_id=b""):
         reply = run(record, command, caller, waiter, request_id)
-        if reply is not None or b"fail" in command:
-            log.append((request_id, record.time_ns))
+        if type(record) is AppEvaluation and (reply is not None or b"fail" in command):
+            log.append((request_id, record.time_ns, True))
         return reply
 
-    def logging_take_merged(record, batch, merged):
-        is_taken = take_merged(record, batch, merged)
-        if is_taken:
-            log.extend((each.id, record.time_ns) for each in batch)
-        return is_taken
+    def logging_add(proposal, request, summary, reply):
+        add_answered(proposal, request, summary, reply)
+        if request.id != NO_ID:
+            log.append((request.id, proposal.evaluation.time_ns, False))
 
-    def faulty_catch_up(copy):
+    with pytest.MonkeyPatch.context() as patches:
+        patches.setattr(AppEvaluation, "run", logging_run)
+        patches.setattr(Proposal, "add_answered", logging_add)
+        yield log
+
+
+def simulate(seed, *, has_faults=True, mix=MIX, batches=25, load=0, is_cluster=False):
+    """Raise AssertionError unless all answers are those of the serial run. Return the calls by outcome."""
+    APP_ATTEMPTS.pop("bank", None)
+    return run_virtual(_simulate(Random(seed), has_faults, mix, batches, load, is_cluster))
+
+
+async def _simulate(random, has_faults, mix, batches, load, is_cluster):
+    loop, calls, skews_ns = virtual_loop(), [], [0] * WORKERS
+    loop.simulated_load = load
+    catch_up, wait = StoreCopy.catch_up, CommonLog.wait
+
+    def late_catch_up(copy):
         if not has_faults or random.random() < 0.7:
             catch_up(copy)
-        if has_faults and random.random() < 0.1 and (rows := copy.page(b"t", b"u", limit=ACCOUNTS)):
-            key, value = random.choice(rows)
-            copy.put(key, random.choice([b"", value.replace(b'"cents":', b'"cents":1'), b"\0\0garbage"]))
+
+    async def late_wait(log, **terms):
+        await wait(log, **terms)
+        await passed(random.expovariate(100) if has_faults else 0.001)
 
     async def send_batches(number):
         for _ in range(batches):
             await passed(random.expovariate(100))
             if has_faults and number:
                 skews_ns[number] = random.choice([0, 0, 0, 0, 0, 0, 10**10, -(10**10)])
-            batch = [SentCall(_random_request(random, mix), loop.now_ns()) for _ in range(random.randint(1, 8))]
+            batch = [
+                SentCall(_random_request(random, mix), loop.now_ns())
+                for _ in range(random.randint(1, 12 if is_cluster else 8))
+            ]
             batch += [SentCall(each.request, each.sent_ns) for each in calls[-1:] if random.random() < 0.3]
             calls.extend(batch)
             await submit(nodes[number], batch)
@@ -175,23 +195,25 @@ async def _simulate(random, has_faults, mix, batches, load):
     async def no_wait(_):
         return
 
-    service = with_attempts(
-        app.service(), WORKERS, ring=ChangeRing(random.choice([8_000, 10**6]) if has_faults else 10**6)
+    ring = ChangeRing(random.choice([8_000, 10**6]) if has_faults else 10**6)
+    service, shared = (
+        app.service() if is_cluster else with_attempts(app.service(), WORKERS, ring=ring),
+        SharedMemory(),
     )
-    rpc = FaultyTransport(random, 0.03 if has_faults else 0)
+    rpc = shared.switchboard = FaultyTransport(random, 0.03 if has_faults else 0)
     async with AsyncExitStack() as stack:
-        patches = stack.enter_context(pytest.MonkeyPatch.context())
-        patches.setattr(ValidatingEvaluation, "run", logging_run)
-        patches.setattr(ValidatingEvaluation, "take_merged", logging_take_merged)
-        patches.setattr(StoreCopy, "catch_up", faulty_catch_up)
+        log, patches = stack.enter_context(logged_order()), stack.enter_context(pytest.MonkeyPatch.context())
+        patches.setattr(StoreCopy, "catch_up", late_catch_up)
+        patches.setattr(CommonLog, "wait", late_wait)
         nodes = []
         for number in range(WORKERS):
-            worker = Worker(number, WORKERS, [service], rpc=rpc, barrier=no_wait, homes={})
+            worker = None if is_cluster else Worker(number, WORKERS, [service], rpc=rpc, barrier=no_wait, homes={})
 
             def clock_ns(number=number):
                 return loop.now_ns() + skews_ns[number]
 
-            opening = open_nodes([service], open_engine("memory:"), clock_ns=clock_ns, worker=worker, check=False)
+            engine = shared.engine() if is_cluster else open_engine("memory:")
+            opening = open_nodes([service], engine, clock_ns=clock_ns, worker=worker, check=False)
             nodes.append((await stack.enter_async_context(opening))["bank"])
         await submit(
             nodes[0], [SentCall(Request(b"0" * 16, encoded_call("open_accounts", first=0, count=ACCOUNTS)), 0)]
@@ -201,7 +223,7 @@ async def _simulate(random, has_faults, mix, batches, load):
         await asyncio.gather(*[send_batches(number) for number in range(WORKERS) for _ in range(2)])
         await passed(5)
         await _check_data(nodes[0].partitions[0], _check_answers(calls, log))
-    return Counter(APP_ATTEMPTS.pop("bank")())
+    return Counter(APP_ATTEMPTS.pop("bank"))
 
 
 def encoded_call(name, **arguments):
@@ -242,7 +264,7 @@ def _result_of(outcome):
 
 def _check_answers(calls, log):
     model, by_id, expected = Model(), {each.request.id: each for each in reversed(calls)}, {}
-    for request_id, time_ns in log:
+    for request_id, time_ns, _ in log:
         sent = by_id[request_id]
         call = messages.CALLS.decode(sent.request.command)
         assert time_ns >= model.time_ns, "The time has gone back along the log."
@@ -269,5 +291,7 @@ async def _check_data(partition, model):
         assert await query("versions", account=account) == versions
     events = [each.event for each in (await partition.read_events(0)).events]
     assert [each.subject for each in events if each.kind == "moved"] == model.moved
-    assert sum(each.kind == "reminded" for each in events) == model.reminders
+    # A stable sort: timers with one due time run in the order of their commands.
+    reminders = [account for _, account in sorted(model.reminders, key=lambda each: each[0])]
+    assert [each.subject for each in events if each.kind == "reminded"] == reminders, "Timers ran in another order."
     assert sorted(SHIPPED) == sorted(model.orders)

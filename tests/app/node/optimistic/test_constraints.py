@@ -120,12 +120,12 @@ def sold(until_s=None):
 # Unique indexes.
 
 
-def test_the_first_of_a_merged_batch_gets_a_unique_value():
+def test_the_first_of_a_batch_gets_a_unique_value():
     batch = Batch([call(sell, ticket=2, show=1, seat="B"), call(sell, ticket=3, show=1, seat="B")])
-    assert compare(app, sold(), batch) == [Outcome([None, "exists"], is_merged=True)]
+    assert compare(app, sold(), batch) == [Outcome([None, "exists"], valid=1)]
 
 
-def test_a_unique_value_passes_from_row_to_row_within_a_merged_batch():
+def test_a_unique_value_passes_from_row_to_row_within_a_batch():
     requests = [
         call(move, ticket=1, seat="B"),
         call(sell, ticket=2, show=1, seat="A"),
@@ -133,7 +133,7 @@ def test_a_unique_value_passes_from_row_to_row_within_a_merged_batch():
         call(holder, seat="A"),
         call(holder, seat="B"),
     ]
-    assert compare(app, sold(), Batch(requests)) == [Outcome([None, None, None, 2, None], is_merged=True)]
+    assert compare(app, sold(), Batch(requests)) == [Outcome([None, None, None, 2, None], valid=1)]
 
 
 def test_a_refused_nested_command_leaves_nothing_in_a_batch():
@@ -150,30 +150,30 @@ def test_a_nested_refusal_counts_only_if_its_cause_still_holds():
     before = [*sold(), call(sell, ticket=2, show=1, seat="B")]
     requests = [call(resell, ticket=1, other=3, seat="B"), call(holder, seat="B")]
     batch = Batch(requests, meanwhile=[call(move, ticket=2, seat="C")])
-    assert compare(app, before, batch) == [Outcome([None, 3], is_merged=False)]
+    assert compare(app, before, batch) == [Outcome([None, 3], valid=0)]
 
 
 def test_a_batch_does_not_get_a_unique_value_that_was_taken_meanwhile():
     requests = [call(sell, ticket=2, show=1, seat="B"), call(sell, ticket=3, show=1, seat="C")]
     batch = Batch(requests, meanwhile=[call(move, ticket=1, seat="C")])
-    assert compare(app, sold(), batch) == [Outcome([None, "exists"], is_merged=False)]
+    assert compare(app, sold(), batch) == [Outcome([None, "exists"], valid=1)]
 
 
 def test_a_batch_gets_a_unique_value_that_was_freed_meanwhile():
     requests = [call(sell, ticket=2, show=1, seat="A"), call(sell, ticket=3, show=1, seat="A")]
     batch = Batch(requests, meanwhile=[call(move, ticket=1, seat="B")])
-    assert compare(app, sold(), batch) == [Outcome([None, "exists"], is_merged=False)]
+    assert compare(app, sold(), batch) == [Outcome([None, "exists"], valid=0)]
 
 
 def test_a_retry_within_a_batch_does_not_conflict_with_its_own_unique_value():
     sale = call(sell, ticket=2, show=1, seat="B")
-    assert compare(app, sold(), Batch([sale, sale])) == [Outcome([None, None], is_merged=False)]
+    assert compare(app, sold(), Batch([sale, sale])) == [Outcome([None, None], valid=1)]
 
 
 # Cascading deletes.
 
 
-def test_the_rest_of_a_merged_batch_sees_a_cascade():
+def test_the_rest_of_a_batch_sees_a_cascade():
     requests = [
         call(cancel_show, show=1),
         call(has_extra, extra=1),
@@ -181,37 +181,37 @@ def test_the_rest_of_a_merged_batch_sees_a_cascade():
         call(sell, ticket=2, show=2, seat="A"),
     ]
     batch = Batch(requests, meanwhile=[call(sell, ticket=3, show=2, seat="C")])
-    assert compare(app, sold(), batch) == [Outcome([None, False, "invalid_reference", None], is_merged=True)]
+    assert compare(app, sold(), batch) == [Outcome([None, False, "invalid_reference", None], valid=1)]
 
 
 def test_a_cascade_deletes_the_rows_that_its_batch_has_added():
     requests = [call(add_extra, extra=2, ticket=1), call(cancel_show, show=1), call(has_extra, extra=2)]
-    assert compare(app, sold(), Batch(requests)) == [Outcome([None, None, False], is_merged=False)]
+    assert compare(app, sold(), Batch(requests)) == [Outcome([None, None, False], valid=1)]
 
 
 def test_a_cascade_deletes_the_rows_that_were_added_meanwhile():
     batch = Batch(
         [call(cancel_show, show=1), call(has_extra, extra=1)], meanwhile=[call(add_extra, extra=2, ticket=1)]
     )
-    assert compare(app, sold(), batch) == [Outcome([None, False], is_merged=False)]
+    assert compare(app, sold(), batch) == [Outcome([None, False], valid=0)]
 
 
 def test_a_batch_adds_no_row_below_one_that_a_cascade_has_deleted_meanwhile():
     batch = Batch(
         [call(open_show, show=3), call(add_extra, extra=2, ticket=1)], meanwhile=[call(cancel_show, show=1)]
     )
-    assert compare(app, sold(), batch) == [Outcome([None, "invalid_reference"], is_merged=False)]
+    assert compare(app, sold(), batch) == [Outcome([None, "invalid_reference"], valid=1)]
 
 
 # Expiry.
 
 
-def test_a_merged_batch_changes_a_row_that_has_yet_to_expire_and_keeps_its_timer():
+def test_a_batch_changes_a_row_that_has_yet_to_expire_and_keeps_its_timer():
     changes = Batch([call(move, ticket=1, seat="B"), call(add_extra, extra=2, ticket=1), call(holder, seat="B")])
     later = Batch([call(holder, seat="B"), call(has_extra, extra=2)], [call(open_show, show=3)], delay_s=60)
     assert compare(app, sold(until_s=30), changes, later) == [
-        Outcome([None, None, 1], is_merged=True),
-        Outcome([None, False], is_merged=False),
+        Outcome([None, None, 1], valid=1),
+        Outcome([None, False], valid=0),
     ]
 
 
@@ -221,14 +221,14 @@ def test_a_batch_does_not_see_a_row_that_has_expired_meanwhile(is_timer_late, mo
         delay_timers(monkeypatch)
     requests = [call(open_show, show=4), call(holder, seat="A"), call(sell, ticket=2, show=1, seat="A")]
     batch = Batch(requests, meanwhile=[call(open_show, show=3)], delay_s=60)
-    assert compare(app, sold(until_s=30), batch) == [Outcome([None, None, None], is_merged=False)]
+    assert compare(app, sold(until_s=30), batch) == [Outcome([None, None, None], valid=1)]
 
 
 def test_a_batch_evicts_an_expired_row_whose_timer_is_late(monkeypatch):
     delay_timers(monkeypatch)
     wait = Batch([call(open_show, show=3)], delay_s=60)
     batch = Batch([call(sell, ticket=2, show=1, seat="A"), call(has_extra, extra=1), call(holder, seat="A")])
-    assert compare(app, sold(until_s=30), wait, batch)[-1] == Outcome([None, False, 2], is_merged=False)
+    assert compare(app, sold(until_s=30), wait, batch)[-1] == Outcome([None, False, 2], valid=0)
 
 
 def test_a_row_that_a_batch_adds_expires():
@@ -239,4 +239,4 @@ def test_a_row_that_a_batch_adds_expires():
 
 def test_a_cascade_removes_the_timers_of_its_rows():
     batch = Batch([call(cancel_show, show=1), call(sell, ticket=1, show=2, seat="A")])
-    assert compare(app, sold(until_s=30), batch) == [Outcome([None, None], is_merged=False)]
+    assert compare(app, sold(until_s=30), batch) == [Outcome([None, None], valid=1)]

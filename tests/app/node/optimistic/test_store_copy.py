@@ -6,6 +6,7 @@ import pytest
 
 from ropewalk.app.node.optimistic.shared_memory import ChangeRing, ChangesLost
 from ropewalk.app.node.optimistic.store_copy import PublishingStore, StoreCopy
+from ropewalk.core.chain import Head
 from ropewalk.core.lsm.ordered_store import StoreSizes
 from ropewalk.storage.local.files import FileSegmentStore, ForeignFiles
 from ropewalk.storage.ports.segment_store import open_store
@@ -25,7 +26,7 @@ def empty_copy(store, folder):
 
 def whole_copy(store, folder):
     copy = empty_copy(store, folder)
-    for part in store.slices(str(folder)):
+    for part in store.slices(Head()):
         copy.add_slice(part)
     return copy
 
@@ -37,11 +38,12 @@ def test_a_copy_that_is_sent_in_slices_under_load_follows_flushes_and_compaction
     for step in range(400):
         writes = {key: random.choice([b"", random.randbytes(30)]) for key in random.sample(keys, 5)}
         store.put_all([part for row in writes.items() for part in row])
+        store.end_record(head := Head(step, b"%16d" % step))
         model |= writes
         if step % 97 == 96:
             store.save("rows").finished()
         if step % 80 == 20:
-            arriving, slices = empty_copy(store, tmp_path), store.slices(str(tmp_path), 100)
+            arriving, slices = empty_copy(store, tmp_path), store.slices(head, 100)
         if arriving is not None:
             arriving.add_slice(next(slices))
             slice_count += 1
@@ -49,6 +51,7 @@ def test_a_copy_that_is_sent_in_slices_under_load_follows_flushes_and_compaction
                 copies, arriving = [*copies, arriving], None
         for copy in copies if step % 7 == 0 else ():
             copy.catch_up()
+            assert copy.head == head
             assert copy.page(limit=len(keys)) == sorted(row for row in model.items() if row[1])
             assert [copy.get(key) for key in keys[::9]] == [model.get(key) or None for key in keys[::9]]
     assert 3 <= len(copies) < slice_count

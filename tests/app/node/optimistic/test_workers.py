@@ -167,7 +167,9 @@ def test_a_connected_client_spreads_its_calls_over_the_workers_that_do_not_lead(
             wait.pause_sync()
         assert not counts["0"]
         page = settled(client, "GET", "/console/services/bank").text
-        [valid_share] = re.findall(r"total</t[dh]>.*?(\d+)%", page.partition("Optimistic workers")[2], re.DOTALL)
+        [valid_share] = re.findall(
+            r"total</t[dh]>.*?(\d+)%", page.partition("Commands outside the leader")[2], re.DOTALL
+        )
         assert int(valid_share) > 50
         assert "came while their worker had no copy" in page
 
