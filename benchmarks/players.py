@@ -1,6 +1,7 @@
 """An app with one call of each kind that scales differently."""
 
 from dataclasses import dataclass
+from datetime import datetime
 
 from benchmarks.capacity.slow_clock import inherited_clock
 from ropewalk import App, Flow
@@ -18,7 +19,17 @@ class Player:
     score: int = 0
 
 
+@dataclass
+class Match:
+    """A row that is only added."""
+
+    name: str
+    number: int
+    at: datetime
+
+
 players = app.table(Player, key="name")
+matches = app.table(Match, key=("name", "number"))
 
 
 @app.command
@@ -38,6 +49,14 @@ def two_rows(name: str, rival: str) -> None:
     """Change two rows, which may be in different partitions."""
     players[name].score += 1
     players[rival].score -= 1
+
+
+@app.command
+def timed_match(name: str, rival: str, number: int) -> None:
+    """Change two rows, and add one with the time."""
+    players[name].score += 1
+    players[rival].score -= 1
+    matches.put(Match(name, number, app.now()))
 
 
 @app.command

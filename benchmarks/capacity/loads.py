@@ -1,8 +1,15 @@
 """The kinds of calls of `benchmarks.players` that capacity is measured with."""
 
 from collections.abc import Callable
-from random import randint
+from functools import cache
+from itertools import accumulate, count
+from random import choices, randint
 from typing import NamedTuple
+
+_ZIPF_EXPONENT = 0.99
+"""The skew of YCSB's workloads."""
+
+_MATCHES = count()
 
 
 def one_player(rows: int) -> bytes:
@@ -13,6 +20,27 @@ def one_player(rows: int) -> bytes:
 def two_players(rows: int) -> bytes:
     """Return the arguments for two random rows."""
     return b'{"name":"p%d","rival":"p%d"}' % (randint(1, rows), randint(1, rows))
+
+
+def timed_match(rows: int) -> bytes:
+    """Return the arguments for two random rows and a new one."""
+    return b'{"name":"p%d","rival":"p%d","number":%d}' % (randint(1, rows), randint(1, rows), next(_MATCHES))
+
+
+def two_popular_players(rows: int) -> bytes:
+    """Return the arguments for two rows from a Zipf distribution."""
+    name, rival = choices(range(1, rows + 1), cum_weights=_zipf_weights(rows), k=2)
+    return b'{"name":"p%d","rival":"p%d"}' % (name, rival)
+
+
+@cache
+def _zipf_weights(rows: int) -> list[float]:
+    return [*accumulate(rank**-_ZIPF_EXPONENT for rank in range(1, rows + 1))]
+
+
+def one_rival(rows: int) -> bytes:
+    """Return the arguments for a random row, and the row that all calls change."""
+    return b'{"name":"p%d","rival":"p1"}' % randint(1, rows)
 
 
 class Load(NamedTuple):
@@ -32,6 +60,9 @@ class Load(NamedTuple):
 
 ONE_ROW = Load("commands on one row", "/commands/one_row", points=1)
 TWO_ROWS = Load("commands on two random rows", "/commands/two_rows", two_players)
+TIMED = Load("commands on two random rows, with an insert and app.now()", "/commands/timed_match", timed_match)
+ZIPF = Load("commands on two rows from Zipf 0.99", "/commands/two_rows", two_popular_players)
+HOT_ROW = Load("commands on a random row and one hot row", "/commands/two_rows", one_rival)
 JOB = Load("commands that enqueue a job", "/commands/job", points=1, backlog_max=256)
 WORKFLOW = Load("commands that start a workflow", "/commands/workflow", points=2, backlog_max=96)
 QUERY = Load("queries of one row", "/queries/query")

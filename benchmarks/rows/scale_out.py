@@ -3,7 +3,20 @@
 from collections.abc import Mapping, Sequence
 from statistics import median
 
-from benchmarks.capacity.loads import JOB, ONE_ROW, QUERY, QUERY_BY_GET, TWO_ROWS, WORKFLOW, Load
+from msgspec.structs import replace
+
+from benchmarks.capacity.loads import (
+    HOT_ROW,
+    JOB,
+    ONE_ROW,
+    QUERY,
+    QUERY_BY_GET,
+    TIMED,
+    TWO_ROWS,
+    WORKFLOW,
+    ZIPF,
+    Load,
+)
 from benchmarks.capacity.rounds import Capacity, measure
 from benchmarks.capacity.shapes import Shape
 from benchmarks.commits import baseline_tree
@@ -11,6 +24,7 @@ from benchmarks.deployments import deploying
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.serving import CONNECTIONS
 from benchmarks.timed_calls import Deployment
+from ropewalk.runtime.cluster.scale_out import one_partition_capacity
 
 _RELEASE = "d38e3ce4"
 _WORKERS, _NODES = Shape("workers", 8), Shape("nodes", 6)
@@ -27,6 +41,17 @@ _GAINS: Mapping[Load, tuple[float, float]] = {
     WORKFLOW: (1.6, 1.15),
 }
 """The required multiples of release 0.10.0's capacity, on workers and on nodes."""
+
+_ONE_PARTITION = Shape("nodes", 3, partitions=1, callers=256, rows=100_000)
+
+_FOLLOWER_LIMITS: Mapping[Load, Mapping[int, tuple[float | None, float]]] = {
+    TWO_ROWS: {3: (1.6, 2.2), 6: (2.5, 4)},
+    TIMED: {3: (1.5, 2), 6: (1.8, 3.5)},
+    ZIPF: {3: (0.9, 1.4), 6: (1, 1.6)},
+    HOT_ROW: {3: (0.9, 1.4), 6: (1, 1.6)},
+    QUERY: {3: (None, 2.5), 6: (None, 5)},
+}
+"""The required bound and the aim of nodes with one partition, by their number."""
 
 
 def run(setting: Setting) -> Result:
@@ -125,10 +150,33 @@ def run_gains(setting: Setting) -> Result:
     return Result(measures)
 
 
+def run_followers(setting: Setting) -> Result:
+    """Measure six and nine nodes with one partition, and three on PostgreSQL."""
+    on_postgresql = _ONE_PARTITION._replace(engine="PostgreSQL")
+    return Result(
+        [
+            *_follower_bounds(setting, _ONE_PARTITION._replace(processes=6)),
+            *_follower_bounds(setting, _ONE_PARTITION._replace(processes=9)),
+            *bounds(setting, "3 nodes with one partition on PostgreSQL", on_postgresql, [TWO_ROWS, TIMED, QUERY]),
+        ]
+    )
+
+
+def _follower_bounds(setting: Setting, shape: Shape) -> list[Measure]:
+    """Measure nodes with one partition under each load, and compare the advisor's estimate for transfers."""
+    nodes, loads = shape.processes, [*_FOLLOWER_LIMITS]
+    name, measures = f"{nodes} nodes with one partition", []
+    for load, capacity in zip(loads, measure(setting, shape, loads), strict=True):
+        must, aim = _FOLLOWER_LIMITS[load].get(nodes, (None, None))
+        measures.append(replace(bound(name, load, capacity), must=must, aim=aim))
+    error = abs(one_partition_capacity(nodes) / measures[0].value - 1)
+    return [*measures, Measure(f"the advisor's error for {name}", "of the bound", error, False, must=1 / 3)]
+
+
 def run_one_partition(setting: Setting) -> Result:
-    """Measure transfers on three nodes with one partition. For the real rate, they share one worker's callers."""
+    """Measure three nodes with one partition. For the real rate of transfers, they share one worker's callers."""
     name = "3 nodes with one partition"
-    measures = bounds(setting, name, Shape("nodes", 3, partitions=1), [TWO_ROWS])
+    measures = _follower_bounds(setting, _ONE_PARTITION)
     with deploying(setting) as start:
         callers = CONNECTIONS - CONNECTIONS % 3
         both = (each._replace(connections=callers) for each in (start.cluster(3, partitions=1), start.workers(1)))

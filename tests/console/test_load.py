@@ -73,11 +73,12 @@ def test_a_meter_finds_a_periodic_key_among_many_and_forgets_it():
 
 
 def advice(
-    *, cpu=0.9, other_cpu=0.1, is_drained=False, key="acme", hot=50, spanning=0, leads=(0,), others=1, queries=0
+    *, cpu=0.9, other_cpu=0.1, is_drained=False, key="acme", hot=50, spanning=0, leads=(0,), others="a", queries=0
 ):
+    """Return the advice for a busy process on the node "a". `others` has a letter for the node of each other one."""
     replicas = [ReplicaLoad(each, 10, 1_000, spanning, [KeyRuns(key, hot)], queries) for each in leads]
-    follower = ProcessLoad("b", "b", other_cpu, is_drained, (), [ReplicaLoad(0, 10, 0, 0, [])])
-    processes = [ProcessLoad("a", "a", cpu, False, leads, replicas), *[follower] * others]
+    idle = [ProcessLoad("b", node, other_cpu, is_drained, (), [ReplicaLoad(0, 10, 0, 0, [])]) for node in others]
+    processes = [ProcessLoad("a", "a", cpu, False, leads, replicas), *idle]
     return load_of(processes, app="site", count=len(leads), url="http://a", text_of=lambda each: each.key).advice
 
 
@@ -88,13 +89,15 @@ def advice(
         ({"hot": 500}, "split_key", ["--key", "acme"]),
         ({"hot": 500, "key": "-a'; $(b)"}, "split_key", ["--key=-a'; $(b)"]),
         ({"hot": 500, "key": "a\x1b\nb"}, "split_key", ["--key", "KEY"]),
-        ({"leads": (0, 1)}, "move", ["site/0", "b"]),
+        ({"leads": (0, 1), "others": "b"}, "move", ["site/0", "b"]),
         ({"cpu": 0.3}, "not_busy", []),
         ({"hot": 950}, "hot_key", []),
         ({"hot": 950, "key": ""}, "no_key", []),
         ({"spanning": 700}, "spanning", []),
         ({"spanning": 100}, "split", ["--partitions", "2"]),
-        ({"spanning": 700, "others": 7}, "split", ["--partitions", "8"]),
+        ({"spanning": 700, "others": "a" * 7}, "split", ["--partitions", "8"]),
+        ({"others": "bc", "spanning": 100}, "spread", []),
+        ({"others": "bc", "hot": 950}, "hot_key", []),
         ({"other_cpu": 0.8}, "no_spare_process", []),
         ({"is_drained": True}, "no_spare_process", []),
     ],
@@ -107,8 +110,8 @@ def test_a_split_is_advised_only_where_it_helps(load, verdict, arguments):
 
 def test_the_advice_for_a_cluster_uses_the_costs_of_nodes(monkeypatch):
     monkeypatch.setattr("ropewalk.app.data_tools.console.split_advice.measured_costs", lambda: CLUSTER_COSTS)
-    assert advice().reason.startswith("A split would help only if")
-    assert advice(spanning=100).verdict == "spanning"
+    assert "Send calls to all 3 nodes: small calls would get at most 1.9 times" in advice(others="bc").reason
+    assert advice(others="b", hot=500, spanning=100).verdict == "spanning"
 
 
 def test_the_advice_uses_the_costs_of_reads():
@@ -119,7 +122,7 @@ def test_the_advice_uses_the_costs_of_reads():
 def test_the_advice_names_a_router_where_one_gains(monkeypatch):
     assert "router" not in advice().reason
     monkeypatch.setattr("ropewalk.app.data_tools.console.split_advice.measured_costs", lambda: ROUTER_COSTS)
-    assert "(`ropewalk route`), 2 partitions would have at most 1.8 times" in advice().reason
+    assert "(`--routers 1`), 2 partitions would have at most 1.8 times" in advice().reason
     workers = [ProcessLoad(f"a/{n}", "a", 0.9, False, [n], [ReplicaLoad(n, 10, 1_000, 0, [])]) for n in range(8)]
     reason = load_of(workers, app="site", count=8, url="http://a", text_of=str).advice.reason
     assert "2 routers (`--routers 2`) on further cores would give at most 2.4 times" in reason

@@ -17,6 +17,14 @@ import msgspec
 
 COSTS_FILE: Final = Path(__file__).with_suffix(".json")
 
+_LEADER_COST: Final = 0.28
+_FOLLOWER_COST: Final = 1.15
+_REPLICA_COST: Final = 0.1
+"""The cost of a follower's command for the leader, that follower, and each other node, against one worker's.
+
+The benchmark rows `one-partition` and `one-partition-nodes` check the estimates that follow from these.
+"""
+
 CommandKind = Literal["one_row", "two_rows", "job", "workflow", "query"]
 
 
@@ -85,8 +93,10 @@ class ScaleOutCosts(msgspec.Struct, frozen=True):
     ) -> float:
         """Return the capacity against one partition, if shares of the calls use two random keys, or only read.
 
-        Each router has a core of its own, and may be the busiest process.
+        Each router has a core of its own, and may be the busiest process. Followers relieve a single partition.
         """
+        if partitions == 1 and nodes > 1:
+            return one_partition_capacity(nodes, query_share=query_share)
         costs, leaders = self.routed() if routers else self, max(1, min(partitions, processes))
         local, two_rows = 1 - spanning_share, costs.kinds["two_rows"]
         mix = (
@@ -99,6 +109,16 @@ class ScaleOutCosts(msgspec.Struct, frozen=True):
             busiest += share * kind.cost / kind.bound(leaders) / kind.node_efficiency(max(1, min(nodes, leaders)))
         router = sum(share * kind.router_cost for share, kind in mix) / routers if routers else 0
         return sum(share * kind.cost for share, kind in mix) / max(busiest, router)
+
+
+def one_partition_capacity(nodes: int, *, query_share: float = 0) -> float:
+    """Return the capacity of an app's single partition against one worker, if each node gets as many calls.
+
+    It is for small calls on unrelated rows. A query costs only the node that receives it.
+    """
+    own, others = 1 / nodes, 1 - 1 / nodes
+    command = max(own + others * _LEADER_COST, own * _FOLLOWER_COST + others * _REPLICA_COST if others else 0)
+    return 1 / ((1 - query_share) * command + query_share * own)
 
 
 @cache

@@ -36,7 +36,9 @@ _ALONE: Final = 0.8
 _LISTED: Final = 0.02
 """A key with a smaller share of its partition may just have been sampled by chance."""
 
-Verdict = Literal["not_busy", "hot_key", "no_key", "spanning", "no_spare_process", "move", "split_key", "split"]
+Verdict = Literal[
+    "not_busy", "spread", "hot_key", "no_key", "spanning", "no_spare_process", "move", "split_key", "split"
+]
 
 
 class ProcessLoad(msgspec.Struct, frozen=True):
@@ -151,6 +153,10 @@ def _advice(
     smallest = partial(_smallest_split, count, leaders, max(1, len(spare)))
     wanted, gain = smallest(capacity)
     local_gain = smallest(partial(capacity, spanning_share=0))[1]
+    if count == 1 and target and top is None and gain < _GAIN_MIN:
+        reason = f"Its followers have time, and run the calls that they receive. Send calls to all {nodes} nodes:"
+        reason += f" small calls would get at most {capacity(partitions=1, processes=1):.1f} times the capacity."
+        return SplitAdvice("spread", f"{no} {reason} If they arrive there already, add nodes.")
     routers = -(-(leaders + len(spare)) // _WORKERS_PER_ROUTER)
     routed, option = partial(capacity, routers=routers), "ropewalk route" if nodes > 1 else f"--routers {routers}"
     router = f"{routers} router{'s' * (routers > 1)} (`{option}`)"
