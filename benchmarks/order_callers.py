@@ -34,17 +34,18 @@ class AppCaller:
 
     def read(self, id_: int) -> int:
         """Return an order's cents, by its key."""
-        return int(self._post("/queries/read", key=id_)["answer"])
+        return int(self.post("/queries/read", key=id_)["answer"])
 
     def look_up(self, id_: int) -> int:
         """Return an order's cents, by its number."""
-        return int(self._post("/queries/look_up", number=f"R-{id_}")["answer"])
+        return int(self.post("/queries/look_up", number=f"R-{id_}")["answer"])
 
     def insert(self, id_: int) -> None:
         """Add an order."""
-        self._post("/commands/place", start=id_, stop=id_ + 1)
+        self.post("/commands/place", start=id_, stop=id_ + 1)
 
-    def _post(self, path: str, **arguments: object) -> Any:
+    def post(self, path: str, **arguments: object) -> Any:
+        """Call a function, and return the response's JSON."""
         self.connection.request("POST", path, json.dumps(arguments).encode(), {"Content-Type": "application/json"})
         response = self.connection.getresponse()
         body = response.read()

@@ -2,7 +2,8 @@
 
 Figures are the servers' processor time for one search, in the cheapest round. PostgreSQL has stored `tsvector`s with
 GIN indexes, and no parallel workers. Its `ts_rank` ignores how rare a word is, so only the numbers of hits must be
-equal. pgvector's exact scan must return the same articles. Its HNSW index has the default settings.
+equal. Each side is called over one open connection. pgvector's exact scan must return the same articles. Its HNSW
+index has the default settings.
 """
 
 import asyncio
@@ -14,6 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
+from statistics import median
 from typing import Any, NamedTuple
 
 import msgspec
@@ -23,7 +25,7 @@ from benchmarks import articles
 from benchmarks.desk import LARGEST_TENANT, VOCABULARY
 from benchmarks.filling import fill_app
 from benchmarks.measures import Measure, Result, Setting
-from benchmarks.order_servers import PATIENT
+from benchmarks.order_callers import AppCaller
 from benchmarks.processes import processor_s
 from benchmarks.rows import postgresql
 from benchmarks.serving import Served, served
@@ -94,11 +96,15 @@ def run(setting: Setting, *, rows: int) -> Result:
         cost_ms = partial(_cost_ms, setting.scale.rounds)
         for name, kind in _KINDS.items():
             setting.tell(name)
-            ours, theirs = partial(_ours, server, kind.query), partial(_theirs, database, kind.query)
+            # A new connection, since the node closes one that is idle while the peer is measured.
+            caller = AppCaller(server.url)
+            ours, theirs = partial(_ours, caller, kind.query), partial(_theirs, database, kind.query)
+            expected = [*map(theirs, kind.inputs)]
             compared: Callable[[list[int]], object] = list if name == _VECTOR else len
-            if any(compared(ours(each)) != compared(theirs(each)) for each in kind.inputs):
+            if [compared(ours(each)) for each in kind.inputs] != [*map(compared, expected)]:
                 raise AssertionError(f"The hits for {name} differ.")
             ours_ms = cost_ms(server.process.pid, ours, kind.inputs)
+            caller.connection.close()
             peer_ms = cost_ms(database.info.backend_pid, theirs, kind.inputs)
             title, peer = f"{subject}, the best for {name}", "pgvector, exact" if name == _VECTOR else "PostgreSQL"
             measures.append(Measure(title, "ms", ours_ms, False, kind.must * peer_ms, kind.aim * peer_ms))
@@ -140,9 +146,9 @@ def _filled_postgresql(setting: Setting, programs: Path, rows: int) -> Iterator[
         yield database
 
 
-def _ours(server: Served, query: str, wanted: Any) -> list[int]:
+def _ours(caller: AppCaller, query: str, wanted: Any) -> list[int]:
     arguments = {"tenant": LARGEST_TENANT, "vector" if query == "similar" else "text": wanted}
-    ids: list[int] = server.post(f"/queries/{query}", arguments, PATIENT)["answer"]
+    ids: list[int] = caller.post(f"/queries/{query}", **arguments)["answer"]
     return ids
 
 
@@ -169,15 +175,16 @@ def _cost_ms(rounds: int, pid: int, search: Callable[[Any], object], inputs: Seq
 
 def _longest_wait(server: Served, subject: str) -> Measure:
     """Send one command after another while a second caller runs the two longest kinds of search."""
+    searcher, writer = AppCaller(server.url), AppCaller(server.url)
 
     def search() -> None:
         for kind in _KINDS[_QUESTION], _KINDS[_VECTOR]:
             for each in kind.inputs:
-                _ours(server, kind.query, each)
+                _ours(searcher, kind.query, each)
 
     def visit() -> float:
         began_s = time.perf_counter()
-        server.post("/commands/visit", {"id": 1}, PATIENT)
+        writer.post("/commands/visit", id=1)
         return (time.perf_counter() - began_s) * 1e3
 
     visit()
@@ -187,7 +194,9 @@ def _longest_wait(server: Served, subject: str) -> Measure:
         while not (waits_ms and searching.done()):
             waits_ms.append(visit())
         searching.result()
-    details = {"commands": len(waits_ms), "the longest of as many alone, ms": max(visit() for _ in waits_ms)}
+    details = {"median, ms": median(waits_ms), "the longest of as many alone, ms": max(visit() for _ in waits_ms)}
+    searcher.connection.close()
+    writer.connection.close()
     name = f"{subject}, the longest command during searches"
     return Measure(name, "ms", max(waits_ms), False, _WAIT_MUST_MS, details=details)
 
