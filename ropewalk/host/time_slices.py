@@ -12,7 +12,7 @@ import asyncio
 import sys
 from collections.abc import AsyncIterator, Callable, Generator, Iterator
 from contextlib import closing
-from functools import cached_property
+from functools import cached_property, partial
 from itertools import count
 from time import monotonic, thread_time
 from traceback import walk_stack
@@ -28,6 +28,9 @@ SLICE_S: Final = 0.001
 
 _CALM_SLICE_S: Final = 0.004
 """The slice after a pause in which the loop ran out of work. Switching threads costs a third of a short slice."""
+
+_CONSIDERATE_SLICE_S: Final = 0.002
+"""The same for a considerate function, while there are calls. A command waits for about three slices."""
 
 _SLICE_MAX_S: Final = 0.008
 """Slices grow with the pauses up to this length, so that a saturated loop doesn't starve the functions."""
@@ -63,14 +66,14 @@ class TimeSlices:
         self._turn = asyncio.Lock()
         self._busy_until_s = 0.0
 
-    def give_way(self) -> float:
+    def give_way(self, *, is_considerate: bool = False) -> float:
         """Suspend the calling function until its next slice, and return the `clock` at which that ends."""
         if _is_in_cached_property():
             return self.clock() + SLICE_S
-        slice_s = wait_on_loop(self.pause)
+        slice_s = wait_on_loop(partial(self.pause, is_considerate=is_considerate))
         return self.clock() + slice_s
 
-    async def pause(self) -> float:
+    async def pause(self, *, is_considerate: bool = False) -> float:
         """Let other work run, and return the length of the next slice."""
         async with self._turn:
             began_s = self._loop.time()
@@ -79,11 +82,14 @@ class TimeSlices:
                 await asyncio.sleep(0)
             if self.is_virtual or thread_time() - used_s > _IDLE_TURNS_S:
                 self._busy_until_s = began_s + _BUSY_S
-            is_calm = True
+            slice_s = _CALM_SLICE_S
             if began_s < self._busy_until_s:
-                is_calm = await self._rest()
+                if not await self._rest():
+                    slice_s = SLICE_S
+                elif is_considerate:
+                    slice_s = _CONSIDERATE_SLICE_S
             paused_s = self._loop.time() - began_s
-        return min(max(_CALM_SLICE_S if is_calm else SLICE_S, paused_s / 2), _SLICE_MAX_S)
+        return min(max(slice_s, paused_s / 2), _SLICE_MAX_S)
 
     async def _rest(self) -> bool:
         """Sleep for a short slice, and return True if the loop has run out of work meanwhile."""

@@ -32,6 +32,12 @@ def test_a_slice_is_short_only_if_calls_have_filled_the_pause(turns_ms, sleep_ms
     assert asyncio.run(slices.pause()) * 1e3 == pytest.approx(slice_ms)
 
 
+@pytest.mark.parametrize(("turns_ms", "sleep_ms", "slice_ms"), [(0, 0, 4), (0.8, 0.2, 2), (0.8, 1, 1), (50, 50, 8)])
+def test_a_considerate_slice_is_shorter_only_while_there_are_a_few_calls(turns_ms, sleep_ms, slice_ms, monkeypatch):
+    slices, _ = modelled_loop(monkeypatch, turns_ms=turns_ms, sleep_ms=sleep_ms)
+    assert asyncio.run(slices.pause(is_considerate=True)) * 1e3 == pytest.approx(slice_ms)
+
+
 @pytest.mark.parametrize(("turns_ms", "share"), [(0, 1), (0.3, 0.48)])
 def test_background_work_rests_only_while_there_are_calls(turns_ms, share, monkeypatch):
     slices, clock = modelled_loop(monkeypatch, turns_ms=turns_ms, sleep_ms=0)

@@ -64,6 +64,8 @@ class Pacer(msgspec.Struct, kw_only=True):
     ends_s: float = 0.0
     page_rows: int = 0
     """The most rows in a page of its scans, or 0 for the usual size."""
+    is_considerate: bool = False
+    """True once it has searched. Searches run all day, so they keep commands' waits short, and take longer."""
 
     def checkpoint(self) -> None:
         """Continue, suspend or end the run."""
@@ -111,7 +113,7 @@ class Slicer(Pacer):
         if self.slices.clock() < self.ends_s or not self.may_pause():
             return
         try:
-            self.ends_s = self.slices.give_way()
+            self.ends_s = self.slices.give_way(is_considerate=self.is_considerate)
             self.check()
         except RopewalkError as error:
             self.fail(error)

@@ -364,6 +364,7 @@ def test_a_search_reads_few_rows_and_gives_way_between_pages():
         transaction.pacer = SimpleNamespace(checkpoint=checkpoints.__next__)
         before = next(checkpoints)
         assert len(search()) == 10
+        assert transaction.pacer.is_considerate
         return sum(map(len, transaction.used_rows.values())), next(checkpoints) - before
 
     with code.app.test() as test:

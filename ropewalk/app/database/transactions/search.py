@@ -74,6 +74,8 @@ class Source(NamedTuple):
     def pages(self, start: bytes) -> Iterator[Pairs]:
         """Yield its entries that have these bytes after the values, with a checkpoint before each page."""
         transaction, _, prefix = open_rows(self.table, self.definition)
+        if transaction.pacer is not None:
+            transaction.pacer.is_considerate = True
         start = prefix + self.values + start
         for page in pages(transaction.store, start, start + END, first=_PAGE_ROWS // 4, rows_max=_PAGE_ROWS):
             transaction.checkpoint()
