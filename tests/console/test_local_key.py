@@ -1,6 +1,9 @@
 """The key of a node is for its own user alone."""
 
+import asyncio
+import fcntl
 import os
+import shutil
 import stat
 from pathlib import Path
 
@@ -9,6 +12,7 @@ import pytest
 from ropewalk.errors import Rejected
 from ropewalk.net.security import local_key
 from ropewalk.net.security.local_key import folder, kept_key, key_at
+from ropewalk.testing.virtual_time import run_virtual
 
 URL = "http://127.0.0.1:8080"
 
@@ -30,6 +34,26 @@ def test_a_node_leaves_the_key_of_the_next_one_at_its_port() -> None:
     with kept_key(URL, "old"):
         (folder() / "8080.key").write_text("127.0.0.1 new")
     assert key_at(URL).key == "new"
+
+
+def test_a_key_outlasts_the_cleaners_of_the_temporary_folder() -> None:
+    async def main() -> None:
+        with kept_key(URL, "secret"):
+            for _ in range(2):
+                descriptor = os.open(folder(), os.O_RDONLY)
+                with pytest.raises(BlockingIOError):
+                    fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                os.close(descriptor)
+                shutil.rmtree(folder())
+                await asyncio.sleep(10)
+                assert key_at(URL).key == "secret"
+            shutil.rmtree(folder())
+            folder().mkdir()
+            os.chmod(folder(), 0o777)
+            await asyncio.sleep(10)
+            assert not list(folder().iterdir())
+
+    run_virtual(main())
 
 
 def test_a_folder_that_others_can_open_is_refused() -> None:

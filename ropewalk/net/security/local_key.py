@@ -9,6 +9,8 @@ Promise:    a key from a file is sent only to the address on which its node list
 Checked by: tests/console/test_local_key.py, tests/http/test_operators.py
 """
 
+import asyncio
+import fcntl
 import logging
 import os
 import secrets
@@ -34,6 +36,7 @@ _RANDOM_KEY: Final = secrets.token_urlsafe(32)
 """Made at import, so that forked workers share it."""
 
 _KEY_CHARS_MIN: Final = 16
+_WATCH_S: Final = 5.0
 _PORTS: Final = {"http": 80, "https": 443}
 _HERE: Final = ("127.0.0.1", "localhost", "::1")
 _EVERYWHERE: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}
@@ -95,23 +98,54 @@ def folder() -> Path:
 def kept_key(url: str, key: str) -> Iterator[None]:
     """Store the key of the node at `url` during the block. Raises Rejected or OSError if that is unsafe."""
     parts = urlsplit(url)
-    port, kept = parts.port or 0, f"{parts.hostname} {key}"
-    place = folder()
-    place.mkdir(mode=0o700, exist_ok=True)
-    _check(place)
-    file = place / f"{port}.key"
-    # Under another name first: who reads it finds a whole key.
-    fresh = place / f"{port}.{secrets.token_hex(8)}"
-    with os.fdopen(os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as opened:
-        opened.write(kept)
-    fresh.replace(file)
+    key_file = _KeyFile(folder() / f"{parts.port or 0}.key", f"{parts.hostname} {key}")
     try:
+        key_file.write()
+        key_file.watch()
         yield
     finally:
-        # Another node may have this port by now.
-        with suppress(FileNotFoundError):
-            if file.read_text() == kept:
-                file.unlink()
+        key_file.close()
+
+
+class _KeyFile:
+    """A key's file, which outlasts the cleaners of the temporary folder."""
+
+    def __init__(self, path: Path, content: str) -> None:
+        self._path, self._content = path, content
+        self._folder_lock = ExitStack()
+        self._timer: asyncio.TimerHandle | None = None
+
+    def write(self) -> None:
+        """Write the file, and lock its folder, which systemd-tmpfiles then skips. Raises Rejected or OSError."""
+        place = self._path.parent
+        place.mkdir(mode=0o700, exist_ok=True)
+        _check(place)
+        self._folder_lock.close()
+        self._folder_lock.callback(os.close, descriptor := os.open(place, os.O_RDONLY))
+        with suppress(OSError):
+            fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        # Under another name first: who reads it finds a whole key.
+        fresh = self._path.with_suffix(f".{secrets.token_hex(8)}")
+        with os.fdopen(os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as opened:
+            opened.write(self._content)
+        fresh.replace(self._path)
+
+    def watch(self) -> None:
+        """Write the file again whenever it is missing, for as long as the running event loop lasts."""
+        with suppress(OSError, Rejected):
+            if not self._path.exists():
+                self.write()
+        with suppress(RuntimeError):
+            self._timer = asyncio.get_running_loop().call_later(_WATCH_S, self.watch)
+
+    def close(self) -> None:
+        """Delete the file, unless another node has this port by now."""
+        if self._timer is not None:
+            self._timer.cancel()
+        self._folder_lock.close()
+        with suppress(OSError):
+            if self._path.read_text() == self._content:
+                self._path.unlink()
 
 
 def forget_key(url: str) -> None:
