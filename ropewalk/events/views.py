@@ -6,7 +6,8 @@
         await model.rebuild()                                   the old one serves until the new one has caught up
 
 Promise:    `age_s` is an upper bound: every event published longer ago is included. A rebuilt generation never
-            replaces one that has events it can't get, unless the caller allows that.
+            replaces one that has events it can't get, unless the caller allows that. Nor does a view that
+            lacks events answer otherwise.
 Not given:  a consistent cut across partitions: each is folded independently.
 Checked by: tests/events/test_views.py, test_views_rebuilt.py
 """
@@ -51,6 +52,8 @@ _KEYS_MAX: Final = 1_000
 _FOLDED_AT_ONCE: Final = 256
 """Events folded at a time, so that the event loop is blocked for only a few milliseconds."""
 
+_REMEDY: Final = "Give it `begin=`, which starts from the state, or accept the loss with may_lack=True."
+
 
 class Seen(msgspec.Struct, Generic[V], frozen=True):
     """A view's value, and the age of the oldest event not yet in the view (0 if it is up to date)."""
@@ -79,9 +82,11 @@ async def open_view(
     """Maintain a view of `node`'s events until the block ends, in `tables` or else in memory.
 
     If the tables hold another version of the view, that one serves unchanged while the new one is built. It keeps
-    serving if the new one would lack events that it has, unless `may_lack` is set. An exception in `fold` or `begin`
-    ends the block.
+    serving if the new one would lack events that it has, and a view that lacks expired events refuses its reads.
+    `may_lack` allows both. An exception in `fold` or `begin` ends the block.
     """
+    if tables is None and view.begin is None and not may_lack:
+        LOG.warning("View %s is rebuilt at each start, and fails once an event has expired. %s", view.name, _REMEDY)
     model = ReadModel(view, node, tables or MemoryTables(), may_lack=may_lack, clock_ns=clock_ns)
     try:
         async with background_tasks(model.run()):
@@ -106,7 +111,7 @@ class ReadModel(Generic[V]):
         self._retries = RetryLoop(f"View {view.name}: ", pause_s=_FOLLOW_AGAIN_S)
         self._service = node
         self._tables = tables
-        self._may_lack = may_lack
+        self._may_lack = self._answers_incomplete = may_lack
         self._clock = SteadyClock(guarded(clock_ns), now_s=asyncio.get_running_loop().time)
         self._folded = asyncio.Event()
         self._is_rebuilding = False
@@ -123,17 +128,24 @@ class ReadModel(Generic[V]):
     ) -> Seen[V]:
         """Return a key's value (None if absent) with the view's staleness.
 
-        With `max_age_s`, wait until the view is at least that fresh. Raises NotAccepted after `deadline_s`.
+        With `max_age_s`, wait until the view is at least that fresh. Raises NotAccepted after `deadline_s`, and
+        Rejected if the view lacks events.
         """
         if max_age_s is None:
             await self._look()
         else:
             await self._wait_for(max_age_s, deadline_s)
+        self._check_complete()
         return Seen(self._serving.get(key), self._age_s())
 
     def keys(self, *, after: str = "", limit: int = _KEYS_MAX) -> Sequence[str]:
-        """Return up to `limit` keys after `after`, in order."""
+        """Return up to `limit` keys after `after`, in order. Raises Rejected if the view lacks events."""
+        self._check_complete()
         return self._serving.keys(after=after, limit=min(limit, _KEYS_MAX))
+
+    def _check_complete(self) -> None:
+        if not self._answers_incomplete and (missed := self._serving.missed):
+            raise Rejected(f"The view {self.view.name} lacks {missed} events that are no longer kept. {_REMEDY}")
 
     @property
     def failure(self) -> RopewalkError | None:
@@ -167,6 +179,7 @@ class ReadModel(Generic[V]):
                 await asyncio.sleep(0)
             self._tables.switch()
             self._serving = built
+            self._answers_incomplete |= may_lack
             self._wake()
         finally:
             self._is_rebuilding = False

@@ -14,7 +14,7 @@ from ropewalk.core.codec import encode_value
 from ropewalk.core.effects import Publish
 from ropewalk.core.limits import EVENTS_KEPT
 from ropewalk.core.machine import NO_ID, Request
-from ropewalk.errors import Bug, NotAccepted
+from ropewalk.errors import Bug, NotAccepted, Rejected
 from ropewalk.events.views import ReadModel, open_view
 from ropewalk.runtime.node.node import Node
 from ropewalk.storage.local.memory import MemoryEngine
@@ -200,6 +200,13 @@ def test_events_that_were_kept_no_more_are_said_and_counted(caplog: pytest.LogCa
             late = ReadModel(TOTALS, node, MemoryTables(), clock_ns=lambda: 0)
             assert late.staleness.age_s == (await late.measure()).age_s == math.inf
             async with open_view(TOTALS, node) as model:
+                with pytest.raises(Rejected, match=r"lacks 2 events .*`begin=`.*may_lack=True"):
+                    await model.get("a", max_age_s=0)
+                with pytest.raises(Rejected, match="lacks 2 events"):
+                    model.keys()
+            assert caplog.text.count("is rebuilt at each start") == 1
+            async with open_view(TOTALS, node, may_lack=True) as model:
+                assert caplog.text.count("is rebuilt at each start") == 1
                 assert (await model.get("a", max_age_s=0)).value == EVENTS_KEPT
                 assert model.staleness.missed == 2
         assert "View totals: 2 events of sales/0 are no longer kept" in caplog.text
