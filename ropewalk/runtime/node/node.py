@@ -79,6 +79,7 @@ from ropewalk.runtime.service.extensions import (
     DEFINITIONS,
     DURING_PURGE,
     FOLLOWS_WHILE_HELD,
+    HELD_TASK,
     LEADER_TASK,
     MAY_BEGIN_EMPTY,
     NOTE_BACKUP,
@@ -455,6 +456,7 @@ class _Process:
             yield pass_on_readers(self.nodes[growth.service])
         if self.cluster.hold.is_held:
             yield self.cluster.hold.follow()
+            yield from (held(node) for node in self.nodes.values() if (held := HELD_TASK.of(node.service)))
         for node in self.nodes.values():
             for follower in node.service.followers:
                 yield _follow(node, follower, self.closing, is_shared=self._switchboard is not None)

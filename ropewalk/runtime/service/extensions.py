@@ -141,6 +141,9 @@ DEFINITIONS: Final = ExtensionKey[Sequence[Definition]]("ropewalk.definitions", 
 ON_EVERY_NODE: Final = ExtensionKey[bool]("ropewalk.on_every_node", default=False)
 """True for a service whose partitions each node of a cluster keeps, however many nodes there are."""
 
+HELD_TASK: Final = ExtensionKey[Callable[[Any], Coroutine[Any, Any, None]] | None]("ropewalk.held_task", default=None)
+"""A task that each process of held data runs. It must have no effect outside, and return when the hold ends."""
+
 FOLLOWS_WHILE_HELD: Final = ExtensionKey[bool]("ropewalk.follows_while_held", default=False)
 """True for a companion whose task also runs on held data, since reads need it.
 

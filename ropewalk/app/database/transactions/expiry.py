@@ -93,19 +93,24 @@ def expire(transaction: Transaction, json: bytes, is_enqueued: bool) -> bytes:
     return b"null"
 
 
+def step_call(deletion: Deletion) -> Call:
+    """Return the call that takes the next step of a deletion, in its row's partition."""
+    return Call(CASCADE, msgspec.json.encode(deletion), first_value(deletion.key).hex())
+
+
 def enqueue_step(transaction: Transaction, deletion: Deletion) -> None:
-    """Enqueue the next step of a deletion, in its row's partition."""
-    call = Call(CASCADE, msgspec.json.encode(deletion), first_value(deletion.key).hex())
+    """Enqueue the next step of a deletion."""
+    call = step_call(deletion)
     key = queue.derived_key(transaction.now_ns(), call.arguments)
     queue.write_derived(transaction, call.partition_key, key, msgspec.msgpack.encode(queue.Enqueued(call)))
 
 
 def continue_deletion(transaction: Transaction, json: bytes, is_enqueued: bool) -> bytes:
-    """Run the command `CASCADE`."""
-    if not is_enqueued:
-        raise Refuse("may_not", "Only its timer continues a deletion.", 403)
+    """Run the command `CASCADE`. While its timer is held, the node calls it instead."""
+    if not is_enqueued and transaction.caller is not None:
+        raise Refuse("may_not", "Only the node continues a deletion.", 403)
     deletion = msgspec.json.decode(json, type=Deletion)
-    if deletion in deletions_of(transaction).pending and not deletion_step(transaction, deletion):
+    if deletion in deletions_of(transaction).pending and not deletion_step(transaction, deletion) and is_enqueued:
         enqueue_step(transaction, deletion)
     _update_all_timers(transaction)
     return b"null"

@@ -13,6 +13,8 @@ from ropewalk import App, Refuse
 from ropewalk.app.database.transactions import expired_rows, references
 from ropewalk.app.database.transactions.deletions import stored_deletions
 from ropewalk.errors import NotAccepted
+from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.testing.virtual_time import run_virtual
 from tests.app.database.constraints.forum import delay_timers
 from tests.app.database.constraints.test_deploys import timers
 from tests.app.database.constraints.test_late_timers import layouts, stored
@@ -97,6 +99,30 @@ def test_a_customer_whose_rows_exceed_a_record_is_erased(partitions):
         d.erase.call_sync(1)
         assert (stored(test), timers(test), d.count.call_sync()) == (3, 0, 1)
         assert not any(stored_deletions(each.store) for each in test._machines)
+
+
+def test_held_data_finishes_a_cascade_and_runs_no_other_timer(monkeypatch):
+    monkeypatch.setattr(references, "CASCADE_BYTES", 0)
+    monkeypatch.setattr(expired_rows, "EXPIRY_STEP_ROWS", 2)
+    d = desk()
+
+    @d.app.command
+    def join(customer: int, tickets: int) -> None:
+        d.customers.add(Customer(customer))
+        for number in range(tickets):
+            d.tickets.add(Ticket(number, customer))
+        d.erase.enqueue(customer)
+
+    async def main():
+        async with d.app.open(MemoryEngine(), copy=True, partitions=2):
+            await join.call(1, 9)
+            await d.erase.call(1)
+            await join.call(1, 9)
+            await asyncio.sleep(5)
+            with pytest.raises(Refuse, match="exists"):
+                await join.call(1, 0)
+
+    run_virtual(main())
 
 
 @pytest.fixture
