@@ -252,3 +252,16 @@ def test_a_class_that_omits_its_defaults_has_lost_nothing():
     )
     events = [EventView(1, 10, "placed", "a", each, stamp=stamp) for each in (TIPPED, PLAIN | {"note": "x"})]
     assert [doubts_of(check.checked(0, each)) for each in events] == [Doubts()] * 2
+
+
+@pytest.mark.parametrize("has_earlier_reads", [False, True])
+def test_one_object_proves_nothing_if_earlier_ones_were_read_unchecked(has_earlier_reads):
+    code, marks = subscriber("event").app.code, MarkLog({})
+    if has_earlier_reads:
+        marks.note_earlier_reads("teller")
+    check = MemberCheck(event_reader(code.commands["charge"]).declared, (), ("teller", "sold"), marks)
+    check.renamed(TIPPED)
+    assert bool(check.renamed({"euros": 10, "coupon": 5})) != has_earlier_reads
+    for _ in range(1_100):
+        check.renamed(TIPPED)
+    assert check.renamed(RENAMED) == {"tip": "gratuity"}

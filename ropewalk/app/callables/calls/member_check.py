@@ -27,6 +27,9 @@ _SEEN: Final = "seen"
 _REPLACED: Final = "replaced"
 """The mark of a member that has come in place of a field, with a scope, the field's path and the member's name."""
 
+_BEGUN_LATE: Final = "begun_late"
+"""The mark of a source whose first objects were read without this check, and may have lacked any field."""
+
 _STREAK: Final = 1_000
 """So many objects in a row with a field outweigh the earlier ones without it, which may precede the field."""
 
@@ -50,6 +53,11 @@ class MarkLog:
         """Raise a mark, unless it would exceed the limit of marks."""
         if number > (before := self.get(key)) and (before or len(self.stored) + len(self.new) < MARKS_MAX):
             self.new[key] = number
+
+    def note_earlier_reads(self, source: str) -> None:
+        """Take note that objects of a source, which begins its scopes, were read before now."""
+        if not any(key[:2] == (_PRESENT, source) for key in (*self.stored, *self.new)):
+            self.set((_BEGUN_LATE, source))
 
     def names_after(self, prefix: _Key) -> "frozenset[str]":
         """Return the last parts of the keys that otherwise equal a prefix."""
@@ -104,8 +112,10 @@ class _PlaceCheck:
                 marks.set(key, number + number % 2 or 2)
             else:
                 self._streaks[field] = streak = streak + self.repeats + 1 if streak else 1
-                if not number or streak >= _STREAK:
+                if streak >= _STREAK:
                     marks.set(key, number | 1)
+                elif not number:
+                    marks.set(key, 2 if marks.get((_BEGUN_LATE, scope[0])) else 1)
         self.usual, self.repeats = frozenset(members), 0
         return {}
 

@@ -125,6 +125,8 @@ class SourceCheck:
         self.after = await begin_position(self._inbox, positions, source.name, stored, feed, source.after)
         self._positions, self.stored_name, self._is_unused = positions, stored, positions.is_unused(stored)
         self._fields.begin(stored, positions.marks)
+        if self._fields.optional and positions.events_read(stored):
+            self._fields.marks.note_earlier_reads(stored)
 
     async def _check_kinds(self, feeds: Feeds) -> None:
         """Raise Rejected for a kind that the source has never declared. A former one may still be in the backlog."""

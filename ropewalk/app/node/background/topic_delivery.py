@@ -27,7 +27,10 @@ async def deliver_messages(code: Registry, source: TopicSource, node: Node) -> N
     async def processed() -> None:
         nonlocal done_ns
         if not done_ns:
-            positions.marks |= (await read_positions(inbox)).marks
+            stored = await read_positions(inbox)
+            positions.marks |= stored.marks
+            if stored.events_read(source.topic.label):
+                marks.note_earlier_reads(source.topic.label)
         with progress.handling():
             done_ns = await wait_for_inbox(node, handlers, done_ns)
             await backpressure.wait()
