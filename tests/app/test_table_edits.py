@@ -1,5 +1,6 @@
 """Everyday edits of a table need no declaration unless they would lose a value: reverts, hotfixes, unused fields."""
 
+from contextlib import nullcontext
 from dataclasses import field, make_dataclass
 from datetime import timedelta
 from random import Random
@@ -187,6 +188,28 @@ def test_a_hotfix_keeps_the_values_that_a_rollback_has_hidden(partitions):
             test.restart(shop(("memo", str, "")).app)
         test.restart(new.app)
         assert test.rows(new.orders) == [new.row(0, 5, "gift")]
+
+
+@pytest.mark.parametrize("value", ["", "Quay 1"])
+def test_a_row_that_waits_may_lose_only_an_unused_field(value):
+    def release(*fields):
+        code = shop(*fields)
+
+        @code.app.command
+        def put_later(orders: list[code.row]) -> None:
+            for each in orders:
+                code.put.using(after=timedelta(hours=1)).enqueue(each)
+
+        return code, put_later
+
+    (old, put_later), (new, _) = release(TYPO), release(("is_gift", bool, False))
+    with old.app.test() as test:
+        old.put.call_sync(old.row(0))
+        put_later.call_sync([old.row(1, 5, value), old.row(2)])
+        with pytest.raises(Rejected, match="`adress` would be ignored") if value else nullcontext():
+            test.restart(new.app)
+        test.advance(hours=2)
+        assert [each.cents for each in test.rows((old if value else new).orders)] == [0, 5, 0]
 
 
 def test_outdated_code_reads_no_rows_whose_field_it_lacks():
