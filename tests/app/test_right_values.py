@@ -1,5 +1,6 @@
 """A value that would be wrong is kept right, or is refused by name."""
 
+import os
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
@@ -179,7 +180,7 @@ def test_a_secret_default_of_a_field_is_refused(monkeypatch, variable, is_refuse
     @dataclass
     class Account:
         id: int
-        token: str = "Bearer sk-live-4711"
+        token: str = f"Bearer {os.environ[variable]}"
 
     def start():
         (app := App("mail")).table(Account)

@@ -28,7 +28,7 @@ from msgspec import Raw
 
 from ropewalk.app.callables.calls.argument_code import ArgumentParser, parser_of
 from ropewalk.app.callables.calls.member_order import ORDER, restored_order
-from ropewalk.app.callables.calls.misspellings import misspelt_fields, resembling, slip_for
+from ropewalk.app.callables.calls.misspellings import ignores_extras, misspelt_fields, resembling, slip_for
 from ropewalk.app.database.evolution import old_stamps
 from ropewalk.app.database.evolution.chain import Unconvertible
 from ropewalk.app.database.evolution.conversion import TIMER, Converted, Loader, convert
@@ -120,10 +120,19 @@ class Arguments:
     @cached_property
     def layout(self) -> Layout:
         """The layout of the object, by which equal calls are recognized."""
+        return layout_of(self._fields)
+
+    @property
+    def _fields(self) -> dict[str, DeclaredField]:
         defaults = {name: each.default for name, each in self._parameters.items() if name not in self._required}
-        return layout_of(
-            {name: DeclaredField(each.type, defaults.get(name, NO_DEFAULT)) for name, each in self._codecs.items()}
-        )
+        return {name: DeclaredField(each.type, defaults.get(name, NO_DEFAULT)) for name, each in self._codecs.items()}
+
+    @cached_property
+    def _ignoring_nodes(self) -> set[int]:
+        """The nodes of the `layout` whose classes are declared to ignore unknown fields."""
+        types: list[Any] = []
+        layout_of(self._fields, types)
+        return {number for number, members in enumerate(types) if any(map(ignores_extras, members or ()))}
 
     @cached_property
     def stored_layout(self) -> Layout:
@@ -188,12 +197,14 @@ class Arguments:
     @cached_property
     def may_be_misspelt(self) -> bool:
         """True if a class among the arguments has a default, which a misspelt field would get."""
-        return self._has_classes and any(node.defaults for node in self.layout[ROOT + 1 :])
+        nodes = enumerate(self.layout) if self._has_classes else ()
+        return any(node.defaults and number > ROOT and number not in self._ignoring_nodes for number, node in nodes)
 
     def refuse_misspellings(self, json: bytes) -> None:
         """Refuse a valid object with an ignored field whose name is a slip for that of an omitted one."""
         whole = decode_exactly(json := self._current(json))
-        for members, name, meant in islice(misspelt_fields(whole, self.layout, slip_for), _MISSPELLINGS_MAX):
+        suspects = misspelt_fields(whole, self.layout, slip_for, self._ignoring_nodes)
+        for members, name, meant in islice(suspects, _MISSPELLINGS_MAX):
             # An alias or a validator may read it.
             value, is_ignored = members.pop(name), False
             with suppress(Exception):
@@ -201,7 +212,8 @@ class Arguments:
                 is_ignored = differences(first, without) <= differences(first, second)
             if is_ignored:
                 raise self._invalid(
-                    f"The field `{name}` is unknown. Did you mean `{meant}`? If not, leave it out, or send both."
+                    f"The field `{name}` is unknown. Did you mean `{meant}`? If not, leave it out, or send both. "
+                    'The app can take such calls by declaring the field, or extra="ignore" in its model.'
                 )
             members[name] = value
 

@@ -1,11 +1,12 @@
 """Unknown fields in a caller's arguments whose names resemble those of omitted fields.
 
-A call with a sure slip is refused. A merely similar name gives a suggestion, if the call is invalid anyway.
+A call with a sure slip is refused, unless the class says that it ignores unknown fields. A merely similar
+name gives a suggestion, if the call is invalid anyway.
 
 Checked by: tests/app/test_routes.py
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from difflib import get_close_matches
 from typing import Any, Final
 
@@ -18,26 +19,36 @@ _COMPARISONS_MAX: Final = 256
 
 
 def misspelt_fields(
-    data: Any, layout: Layout, match: Callable[[str, Sequence[str]], list[str]]
+    data: Any, layout: Layout, match: Callable[[str, Sequence[str]], list[str]], ignoring: Collection[int] = ()
 ) -> Iterator[tuple[dict[str, Any], str, str]]:
-    """Yield the object and the name of each suspect, and the omitted field that `match` finds for it."""
-    pending, compared = [(data, layout[ROOT])], set[tuple[str, tuple[str, ...]]]()
+    """Yield the object and the name of each suspect, and the omitted field that `match` finds for it.
+
+    The nodes whose numbers are in `ignoring` have no suspects of their own.
+    """
+    pending, compared = [(data, ROOT)], set[tuple[str, tuple[str, ...]]]()
     while pending:
-        data, node = pending.pop()
+        data, number = pending.pop()
+        node = layout[number]
         if type(data) is list and node.items:
-            pending += [(each, layout[node.items]) for each in data]
+            pending += [(each, node.items) for each in data]
         elif type(data) is dict:
             names: dict[str, str] = {node.aliases.get(given) or given: given for given in data}
             for name, given in names.items():
                 if inner := node.fields.get(name, node.values):
-                    pending.append((data[given], layout[inner]))
-                elif name not in node.fields and len(name) <= _NAME_CHARS_MAX:
+                    pending.append((data[given], inner))
+                elif name not in node.fields and number not in ignoring and len(name) <= _NAME_CHARS_MAX:
                     omitted = tuple([each for each in node.defaults if each not in names])
                     if len(compared) == _COMPARISONS_MAX:
                         return
                     if omitted and (name, omitted) not in compared:
                         compared.add((name, omitted))
                         yield from ((data, given, each) for each in match(name, omitted))
+
+
+def ignores_extras(cls: object) -> bool:
+    """Return True for a class that says `extra="ignore"`, and doesn't merely have that as its library's default."""
+    config = getattr(cls, "model_config", None) or getattr(cls, "__pydantic_config__", None) or {}
+    return config.get("extra") == "ignore"
 
 
 def slip_for(name: str, fields: Sequence[str]) -> list[str]:

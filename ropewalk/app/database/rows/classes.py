@@ -136,6 +136,13 @@ class RowClass:
             row.__post_init__(*self.init_variables)
 
     @cached_property
+    def post_init_fields(self) -> set[str]:
+        """The fields of a dataclass with `init=False` and no default. Only the post-init gives them a first value."""
+        fields = dataclasses.fields(self.cls) if dataclasses.is_dataclass(self.cls) else ()
+        missing = dataclasses.MISSING
+        return {each.name for each in fields if not each.init and each.default is each.default_factory is missing}
+
+    @cached_property
     def init_variables(self) -> list[Any]:
         """The defaults of a dataclass's `InitVar`s."""
         fields = getattr(self.cls, "__dataclass_fields__", {})

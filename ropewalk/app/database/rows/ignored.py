@@ -8,7 +8,7 @@ import inspect
 import logging
 from collections.abc import Callable
 from contextlib import suppress
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from typing import Any
 
 from ropewalk.app.database.rows.forms import same
@@ -44,7 +44,8 @@ def check_private_attributes(sent: Any, received: Any, function: Callable[..., A
 def _attributes_assigned(cls: type) -> set[str]:
     """Return the attributes that the methods and properties of a class assign."""
     members = [getattr(each, "fget", each) for base in cls.__mro__ for each in vars(base).values()]
-    functions = [each for each in members if inspect.isfunction(each)]
+    members = [each.func if isinstance(each, cached_property) else each for each in members]
+    functions = [each for one in members if inspect.isfunction(one) for each in (one, inspect.unwrap(one))]
     return {each.argval for one in functions for each in dis.get_instructions(one) if each.opname == "STORE_ATTR"}
 
 

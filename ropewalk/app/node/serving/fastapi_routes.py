@@ -40,7 +40,14 @@ from ropewalk.app.node.serving.routes import (
     response_of,
     summary_of,
 )
-from ropewalk.app.node.serving.run_requests import JobStarted, call_about_run, outcome_for, start_call, start_options
+from ropewalk.app.node.serving.run_requests import (
+    JobStarted,
+    call_about_run,
+    has_dependencies,
+    outcome_for,
+    start_call,
+    start_options,
+)
 from ropewalk.app.node.serving.schemas import FIELD_NAMES, problem_schema, request_schema, response_schema
 from ropewalk.app.node.serving.stream_routes import WATCH_PARAMETERS, watch_response
 from ropewalk.app.node.serving.url_arguments import ALL_AS_JSON, arguments_among, parameters_in
@@ -139,8 +146,7 @@ def _endpoint(
             body, deadline_s = await _body_of(request), deadline_s_of(request)
             json = _url_arguments(function, request, body, url_names) if is_get else body or b"{}"
             call = function.call_from(json, header(request, _STAMP) or "")
-            # A dependency may take a parameter with an argument's name.
-            if not is_get and not getattr(request.scope.get("route"), "dependencies", ()):
+            if not is_get and request.scope["query_string"] and not has_dependencies(request):
                 check_posted_url(function, request, body)
             if caller is not None:
                 function.check_caller(caller, call)

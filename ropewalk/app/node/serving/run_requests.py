@@ -70,12 +70,18 @@ def start_call(
 ) -> Call:
     """Return the call that starts a run. Raises Problem (403) if its arguments name another owner."""
     call = function.call_from(arguments, http.headers.get(STAMP, "") if stamp is None else stamp)
-    # A dependency of a router may take a parameter with an argument's name.
-    if http.scope["query_string"] and not getattr(http.scope.get("route"), "dependencies", ()):
+    if http.scope["query_string"] and not has_dependencies(http):
         check_not_in_url(function, http.query_params.keys() - _StartQuery.__struct_fields__, arguments)
     if caller is not None and caller.only:
         function.check_caller(caller, call)
     return call
+
+
+def has_dependencies(http: Request) -> bool:
+    """Return True if FastAPI runs dependencies for a request. They may take a parameter with an argument's name."""
+    # Newer versions keep those of the program and of `include_router` only in the effective route.
+    effective = http.scope.get("fastapi", {}).get("effective_route_context")
+    return any(getattr(each, "dependencies", ()) for each in (effective, http.scope.get("route")))
 
 
 def call_about_run(
