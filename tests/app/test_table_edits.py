@@ -3,6 +3,7 @@
 from contextlib import nullcontext
 from dataclasses import field, make_dataclass
 from datetime import timedelta
+from pathlib import Path
 from random import Random
 from typing import Annotated
 
@@ -11,6 +12,7 @@ import pytest
 
 from ropewalk import Refuse
 from ropewalk.app import Migration
+from ropewalk.app.database.store.schema import decode_schema
 from ropewalk.app.state_machine.deploys import migrations
 from ropewalk.core.codec import Kind, decode_record
 from ropewalk.core.machine import KERNEL_RULES
@@ -210,6 +212,13 @@ def test_a_row_that_waits_may_lose_only_an_unused_field(value):
             test.restart(new.app)
         test.advance(hours=2)
         assert [each.cents for each in test.rows((old if value else new).orders)] == [0, 5, 0]
+
+
+def test_a_stored_schema_has_its_unused_and_forgotten_fields():
+    """The sample is from a backfill that removes `address`, after an earlier one has removed `adress`."""
+    table = decode_schema((Path(__file__).parent / "stored/unused-fields.msgpack").read_bytes()).tables["Order"]
+    assert (table.unused, table.forgotten) == ({"address": '""'}, ["adress"])
+    assert ([*table.fields], [*table.newest.fields]) == (["cents", "id"], ["cents", "id", "address"])
 
 
 def test_outdated_code_reads_no_rows_whose_field_it_lacks():

@@ -207,10 +207,17 @@ class LinkCatchUp:
             self._closed_tables = tables
             await self.renew_all()
 
+    @property
+    def broken_tables(self) -> set[str]:
+        """The last `mark_broken`, or before the first, the tables whose readers wait in any partition."""
+        if self._broken_tables is not None:
+            return {*self._broken_tables}
+        return {name for each in self._queues.values() for name in each.gate.broken_tables}
+
     async def mark_broken(self, tables: list[str]) -> None:
         """Replace `LinkGate.broken_tables`."""
         if tables != self._broken_tables:
-            if {*tables} - {*(self._broken_tables or ())} and self._link.pending:
+            if {*tables} - self.broken_tables and self._link.pending:
                 # The relay may wait for a delivered command, which must therefore never wait for the relay.
                 await self.wait_for_commands()
             self._broken_tables = tables

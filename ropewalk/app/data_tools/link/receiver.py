@@ -2,7 +2,7 @@
 
 Promise:    each entry of a batch takes effect once, also with two relays. Functions see whole transactions, and a
             linked command its own up to its place.
-Not given:  whole transactions during a copy, or for a bulk update of a table that is not `atomic`.
+Not given:  whole transactions just after a copy, or for a bulk update of a table that is not `atomic`.
 Checked by: tests/app/state_machine/followed_tables/
 """
 
@@ -64,6 +64,7 @@ class LinkReceiver:
     def __init__(self, node: Node, catch_up: LinkCatchUp | None = None) -> None:
         self._node, self._code = node, cast(Registry, APP_CODE.of(node.service))
         self._sources = {each.follows for each in self._code.tables.values() if each.follows}
+        self.atomic_sources = {each.follows for each in self._code.tables.values() if each.follows and each.is_atomic}
         self._limit, self._catch_up = LINK_STEP_ENTRIES, catch_up
         self.state = LinkState(StoredLink())
         self.exposed_tables: set[str] = set()
@@ -125,10 +126,12 @@ class LinkReceiver:
         enum_labels: dict[str, list[str]] | None = None,
     ) -> None:
         """Make a table equal to the rows in `pages`. It keeps its earlier rows until they are replaced or swept."""
+        # A command that reads such a table waits for this copy, so the copy must not wait for it.
+        readers_wait = self._catch_up is not None and source in self.atomic_sources
         await self._send(BeginCopy(source, column_types or {}, enum_labels or {}))
         async for page in pages:
-            await self._take([RowUpsert(source, Raw(row)) for row in page], None, None)
-        if self.state.stored.pending:
+            await self._take([RowUpsert(source, Raw(row)) for row in page], None, None, may_wait=not readers_wait)
+        if self.state.stored.pending and not readers_wait:
             await self._wait_for_commands()
         await self._sweep(source)
 
@@ -139,6 +142,7 @@ class LinkReceiver:
         bounds: TransactionBounds | None,
         *,
         in_turns: bool = False,
+        may_wait: bool = True,
     ) -> None:
         def action(step: PlannedStep, *, has_waited: bool) -> TakeEntries:
             after = cursor and LinkCursor(cursor.batch, cursor.token, step.stop if step.stop < len(entries) else None)
@@ -153,7 +157,8 @@ class LinkReceiver:
             if self._catch_up and (call := planner.call_after_timer(start, is_open=is_open)):
                 await self._catch_up.run_timers_before(call)
             first, *later = steps = planner.next_steps(start, self._limit, is_open=is_open, in_turns=in_turns)
-            if waits := self.state.stored.pending >= (1 if first.waits or later else LINK_PENDING_COMMANDS):
+            pending_max = 1 if first.waits or later else LINK_PENDING_COMMANDS
+            if waits := may_wait and self.state.stored.pending >= pending_max:
                 await self._wait_for_commands()
             await self._give_readers_a_turn()
             if entries and isinstance(entry := entries[start], Truncation) and entry.source in self._sources:

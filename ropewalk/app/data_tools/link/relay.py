@@ -251,19 +251,32 @@ class _OutboxRelay:
                 LOG.warning("The link of %s: %s", self._app, source.risk)
             if source.problem and outbox.head.fingerprints.get(name):
                 await outbox.store_fingerprint(name, "")
-        await self.catch_up.mark_broken(sorted(each.table.name for each in self._sources.values() if each.is_broken))
         if self._waits_for(self._receiver.state.uncopied):
+            await self._hold_readers()
             return False
+        gaps: dict[str, bool] = {}
         for name in tables:
             if (source := self._sources[name]).problem:
                 continue
             has_gap = name in requested or await source.has_gap(outbox)
             if has_gap or name in self._receiver.state.uncopied:
-                await self._copy(outbox, source, has_gap=has_gap)
+                gaps[name] = has_gap
             elif source.fingerprint != outbox.head.fingerprints[name]:
                 await outbox.store_fingerprint(name, source.fingerprint)
+        # Another copy first waits for the delivered commands, which may wait for these tables.
+        for name in sorted(gaps, key=lambda each: self._tables[each].name not in self.catch_up.broken_tables):
+            await self._hold_readers(gaps, copying=name)
+            await self._copy(outbox, self._sources[name], has_gap=gaps.pop(name))
+        await self._hold_readers()
         self._checked = versions
         return True
+
+    async def _hold_readers(self, due: Collection[str] = (), *, copying: str = "") -> None:
+        """Let the readers of broken tables wait, and those of a copy. None stops waiting before a `due` copy."""
+        held = {name for name, each in self._tables.items() if each.name in self.catch_up.broken_tables}
+        held = self._receiver.atomic_sources & {*due, *self._receiver.state.uncopied} & {*held, copying}
+        held |= {name for name, each in self._sources.items() if each.is_broken}
+        await self.catch_up.mark_broken(sorted(self._tables[name].name for name in held))
 
     async def _check_freezes(self, outbox: LinkOutbox) -> None:
         """Report the moved tables that can have a second writer."""

@@ -31,6 +31,8 @@ def decoder_for(transaction: Transaction, table: StoredTable, fields: tuple[str,
     """
     if transaction.id is not None or may_hide(transaction, table.definition):
         return None
+    if transaction.unfit_marks and table in transaction.unfit_marks:
+        return None
     if table.schema.backfill is not None or table.schema.unknown is not None or table.codec.encoding:
         return None
     if (projection := table.definition.projection(fields)) is not None:

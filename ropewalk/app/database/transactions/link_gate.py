@@ -12,12 +12,14 @@ Checked by: tests/app/data_tools/link/test_catch_up.py, tests/app/data_tools/lin
             tests/app/data_tools/link/test_take_back.py
 """
 
+from collections.abc import Iterable
 from typing import Final
 
 import msgspec
 
+from ropewalk.app.database.rows.definitions import TableDefinition
 from ropewalk.app.database.store.overlay import Overlay, Readable
-from ropewalk.app.database.store.schema import BROKEN_TABLES, LINK_GATE, TIMER_HOLD
+from ropewalk.app.database.store.schema import BROKEN_TABLES, COUNTS, LINK_GATE, TIMER_HOLD, Schema, prefix_of
 from ropewalk.app.database.transactions.event_gate import outlives_for_events
 from ropewalk.app.database.transactions.seeds import time_of
 from ropewalk.app.database.transactions.transaction import Deferred, Transaction
@@ -49,7 +51,8 @@ class LinkGate(msgspec.Struct, array_like=True):
     closed_tables: dict[str, bool] = {}
     """The tables that PostgreSQL takes back, each with True once that has committed."""
     broken_tables: list[str] = []
-    """The followed tables whose changes don't arrive. Readers find them in `BROKEN_TABLES`, which rarely changes."""
+    """The followed tables whose changes don't arrive, or that await the end of a copy. Readers find them in
+    `BROKEN_TABLES`, which rarely changes."""
 
 
 class GateChange(msgspec.Struct, frozen=True):
@@ -124,6 +127,28 @@ def remove_gate(store: Overlay) -> None:
         store.writes[LINK_GATE] = msgspec.msgpack.encode(LinkGate(is_outdated=True)) if is_outdated else b""
 
 
+def close_uncopied_tables(store: Overlay, stored: Schema, tables: Iterable[TableDefinition]) -> None:
+    """Begin the term of a leader with a link: let the readers of tables that are new to the link wait for a copy."""
+    gate = stored_gate(store)
+    is_new_link = not gate.time_ns
+    uncopied = {
+        each.name
+        for each in tables
+        if each.follows and each.is_atomic
+        if (before := stored.tables.get(each.name)) is None
+        or ((is_new_link or not before.follows) and not int(store.get(COUNTS + prefix_of(before.number)) or 0))
+    }
+    if uncopied:
+        _store_gate(store, gate, sorted(uncopied.union(gate.broken_tables)))
+
+
+def _store_gate(store: Overlay, gate: LinkGate, broken_tables: list[str] | None) -> None:
+    if broken_tables not in (None, gate.broken_tables):
+        gate.broken_tables = broken_tables or []
+        store.writes[BROKEN_TABLES] = " ".join(gate.broken_tables).encode()
+    store.writes[LINK_GATE] = msgspec.msgpack.encode(gate)
+
+
 def set_gate(transaction: Transaction, json: bytes, _: bool) -> bytes:
     """Run the command `SET_GATE`."""
     if transaction.caller is not None:
@@ -133,10 +158,7 @@ def set_gate(transaction: Transaction, json: bytes, _: bool) -> bytes:
         gate.is_outdated = change.is_outdated
     if change.closed_tables is not None:
         gate.closed_tables = change.closed_tables
-    if change.broken_tables not in (None, gate.broken_tables):
-        gate.broken_tables = change.broken_tables or []
-        transaction.store.writes[BROKEN_TABLES] = " ".join(gate.broken_tables).encode()
-    transaction.store.writes[LINK_GATE] = msgspec.msgpack.encode(gate)
+    _store_gate(transaction.store, gate, change.broken_tables)
     return b"0"
 
 

@@ -19,6 +19,7 @@ cdef class Transaction:
     cdef public bint has_ended
     cdef list _replaced
     cdef dict _rows, _detectors
+    cdef public dict unfit_marks
     cdef Py_ssize_t _read_bytes, _check_at_bytes, _writes, _check_at_writes
     cdef object _failure
     cdef public object pacer

@@ -6,8 +6,9 @@
     u  key                  an `UnfitRow`
     w  unique value, key    the row waits for this value
 
-A row that doesn't fit leaves the table, so its earlier version is not served. Rows arrive one by one, and so may
-share a unique value for a while. The later row takes it, and the other returns when it changes or the value is free.
+A row that doesn't fit also gets a mark in every partition, so a function that reads it fails. Its earlier version
+stays, so that lookups in an index meet the mark too. Rows arrive one by one, and so may share a unique value for a
+while. The later row takes it. The other leaves the table with a mark, until it changes or the value is free.
 
 Checked by: tests/app/state_machine/followed_tables/test_tables.py
 """
@@ -23,9 +24,22 @@ from ropewalk.app.database.rows.origins import remember, remember_argument
 from ropewalk.app.database.store.keys import END
 from ropewalk.app.database.store.open_transaction import open_transaction
 from ropewalk.app.database.store.overlay import Readable, pages
-from ropewalk.app.database.store.schema import GENERATION_BYTES, PREFIX_BYTES, Schema, TableSchema
+from ropewalk.app.database.store.schema import (
+    GENERATION_BYTES,
+    PREFIX_BYTES,
+    UNFIT_MARKS,
+    UNFIT_TABLES,
+    Schema,
+    TableSchema,
+)
 from ropewalk.app.database.transactions.transaction import Transaction
-from ropewalk.app.state_machine.followed_tables.messages import FollowState, RowDeletion, RowUpsert, stored_link
+from ropewalk.app.state_machine.followed_tables.messages import (
+    LINK_STATE,
+    FollowState,
+    RowDeletion,
+    RowUpsert,
+    stored_link,
+)
 from ropewalk.app.state_machine.followed_tables.values import COLUMNS, Columns, decoder_of
 from ropewalk.console.masking import masked_text
 from ropewalk.core.attention import STALLED_S, Finding
@@ -44,7 +58,7 @@ _REASON_CHARS: Final = 300
 
 
 class UnfitRow(msgspec.Struct, frozen=True):
-    """A row that its table lacks, and why. One that `waits` under that note is kept in its `stored` form."""
+    """A row that its table can't hold, and why. One that `waits` under that note is kept in its `stored` form."""
 
     reason: str
     stored: bytes = b""
@@ -60,6 +74,8 @@ class FollowedRows:
         self._decoder = decoder_of(definition)
         self._unique = [each for each in self._table.indexes if each.definition.is_unique]
         self._unfit = unfit_count(self._store, state)
+        self._has_unfit_key = UNFIT_TABLES + definition.name.encode()
+        self._unfit_marks = UNFIT_MARKS + state.prefix.removeprefix(LINK_STATE)
         self._freed: list[bytes] = []
         self._arrived: dict[bytes, None] = {}
         self._untouched: dict[bytes, bytes] = {}
@@ -133,9 +149,11 @@ class FollowedRows:
             if old != key:
                 self._remove(old)
             if row is None:
-                self._remove(key)
+                self._release(key)
+                if self._state.marks_rows and not key.startswith(END):
+                    self._arrived[key] = None
                 shown = b", ".join(self._decoder.key_columns(columns).values()).decode()
-                self._note_unfit(key, UnfitRow(self._reason(shown, change.problem)))
+                self._note_unfit(key, shown, change.problem)
             else:
                 self._upsert(key, row)
         while self._freed:
@@ -174,11 +192,11 @@ class FollowedRows:
             raise ValueError("its validators change its key")
         if self._state.marks_rows:
             self._arrived[key] = None
-            if self._is_stored(key, row):
-                return
         self._release(key)
+        if self._state.marks_rows and self._is_stored(key, row):
+            return
         for entry in self._entries(row, key) if self._unique else ():
-            if (holder := self._store.get(entry)) not in (None, key):
+            if (holder := self._holder_of(entry)) not in (None, key):
                 self._displace(holder or b"", entry)
         transaction, table = self._transaction, self._table
         if table.codec.tracks_origins:
@@ -194,6 +212,16 @@ class FollowedRows:
         stored = self._untouched.pop(key, None) or self._store.get(table.prefix + key)
         return table.schema.backfill is None and stored == table.generation + table.codec.dump_stored(row)
 
+    def _holder_of(self, entry: bytes) -> bytes | None:
+        """Return the key of the row that has a unique value. The earlier version of an unfit row gives way."""
+        key = self._store.get(entry)
+        if key is None or not (self._unfit and self._store.get(self._state.prefix + _UNFIT + key)):
+            return key
+        self._freed += self._entries_of(key)
+        self._untouched.pop(key, None)
+        self._transaction.delete(self._table, key)
+        return None
+
     def _displace(self, key: bytes, entry: bytes) -> None:
         row = self._current(key)
         self._remove(key)
@@ -203,19 +231,19 @@ class FollowedRows:
 
     def _wait(self, key: bytes, row: Any, entry: bytes) -> None:
         index = next(each.definition.name for each in self._unique if entry.startswith(each.prefix))
-        reason = self._reason(self._definition.shown_key(row), f"Another row has its value in the index {index}.")
+        problem = f"Another row has its value in the index {index}."
         stored = self._table.generation + self._table.codec.dump_stored(row)
         self._store.update({(note := self._waiters(entry) + key): key})
-        self._note_unfit(key, UnfitRow(reason, stored, note))
+        self._note_unfit(key, self._definition.shown_key(row), problem, stored, note)
 
     def _restore_waiter(self, entry: bytes) -> None:
         start = self._waiters(entry)
-        while (waiters := self._store.page(start, start + END, limit=1)) and self._store.get(entry) is None:
+        while (waiters := self._store.page(start, start + END, limit=1)) and self._holder_of(entry) is None:
             stored = self._take_unfit(key := waiters[0][1]).stored
             # After a change of the fields, a copy brings the row.
             if stored.startswith(self._table.generation):
                 row = self._table.codec.load(stored[GENERATION_BYTES:])
-                if taken := [each for each in self._entries(row, key) if self._store.get(each)]:
+                if taken := [each for each in self._entries(row, key) if self._holder_of(each)]:
                     self._wait(key, row, taken[0])
                 else:
                     remember(row, self._transaction.origins, is_valid=True)
@@ -231,11 +259,17 @@ class FollowedRows:
         """Forget a row's earlier version, and note the unique values that it may free."""
         if self._unfit:
             self._take_unfit(key)
-            if self._unique and (row := self._current(key)) is not None:
-                self._freed += self._entries(row, key)
+            self._freed += self._entries_of(key)
 
-    def _note_unfit(self, key: bytes, unfit: UnfitRow) -> None:
+    def _note_unfit(self, key: bytes, shown_key: str, problem: str, stored: bytes = b"", waits: bytes = b"") -> None:
+        is_public = self._definition.private_names.isdisjoint(self._definition.key)
+        shown_key = masked_text(shown_key[:100]) if is_public else "(private)"
+        unfit = UnfitRow(masked_text(f"Key {shown_key}: {problem[:_REASON_CHARS]}"), stored, waits)
         self._store.update({self._state.prefix + _UNFIT + key: msgspec.msgpack.encode(unfit)})
+        if not key.startswith(END):
+            self._store.update({self._unfit_marks + key: (shown_key or "empty").encode()})
+            if not self._store.get(self._has_unfit_key):
+                self._store.update({self._has_unfit_key: self._unfit_marks})
         self._count(1)
 
     def _take_unfit(self, key: bytes) -> UnfitRow:
@@ -244,6 +278,10 @@ class FollowedRows:
         unfit = msgspec.msgpack.decode(stored, type=UnfitRow)
         self._store.update({each: b"" for each in (note, unfit.waits) if each})
         self._count(-1)
+        for each in [self._unfit_marks + key] if self._unfit else [self._unfit_marks + key, self._has_unfit_key]:
+            # A write locks its key in all partitions.
+            if self._store.get(each):
+                self._store.update({each: b""})
         return unfit
 
     def _count(self, added: int) -> None:
@@ -259,6 +297,10 @@ class FollowedRows:
     def _entries(self, row: Any, key: bytes) -> list[bytes]:
         return [entry for index in self._unique if (entry := index.entry_of(row, key))]
 
+    def _entries_of(self, key: bytes) -> list[bytes]:
+        row = self._current(key) if self._unique else None
+        return [] if row is None else self._entries(row, key)
+
     def _waiters(self, entry: bytes) -> bytes:
         return self._state.prefix + _WAITING + checksum(entry)
 
@@ -266,10 +308,6 @@ class FollowedRows:
         if not self._state.marks_rows or key in self._arrived or self._store.get(self._state.prefix + _MARKS + key):
             return True
         return (ends := self._range_from(key)) is not None and ends[0] <= key
-
-    def _reason(self, shown_key: str, problem: str) -> str:
-        is_public = self._definition.private_names.isdisjoint(self._definition.key)
-        return masked_text(f"Key {shown_key[:100] if is_public else '(private)'}: {problem[:_REASON_CHARS]}")
 
 
 def layout_of(table: TableSchema) -> bytes:
@@ -323,6 +361,8 @@ def follow_findings(store: Readable, app: str, schema: Schema) -> Iterator[Findi
         if state is not None and (count := unfit_count(store, state)):
             notes = store.page(state.prefix + _UNFIT, state.prefix + _WAITING, limit=_LISTED_ROWS)
             reasons = " ".join(msgspec.msgpack.decode(each, type=UnfitRow).reason for _, each in notes)
-            problem = f"The table {name} of {app} lacks rows of {table.follows} that don't fit."
+            problem = (
+                f"The table {name} of {app} lacks rows of {table.follows} that don't fit. Calls that read them fail."
+            )
             action = "Correct them in PostgreSQL, or deploy fields that hold them."
             yield Finding("link", subject, problem, f"It lacks {count:,}. {reasons}", action)

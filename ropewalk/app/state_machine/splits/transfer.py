@@ -34,6 +34,8 @@ from ropewalk.app.database.store.schema import (
     ROUTES,
     SCHEMA,
     TIMER_HOLD,
+    UNFIT_END,
+    UNFIT_TABLES,
 )
 from ropewalk.app.database.store.totals import Changes, add_entry, is_leaving, set_aside, take_back
 from ropewalk.app.state_machine.spanning_locks.lock_messages import PART_BYTES
@@ -127,6 +129,7 @@ class ShareCopy(msgspec.Struct, array_like=True):
         gates = EVENT_GATE, LINK_GATE, BROKEN_TABLES, OPEN_TRANSACTION
         common_keys = SCHEMA, ORIGIN, COMPAT, KEY_EPOCH, ROUTES, TIMER_HOLD, DELETIONS, *gates, *counts
         common = [(key, value) for key in common_keys if (value := store.get(key))]
+        common += store.items(UNFIT_TABLES, UNFIT_END)
         for prefix, moved in self.moved.items():
             store.put(COUNTS + prefix, b"%d" % (int(store.get(COUNTS + prefix) or 0) - sum(moved.values())))
         for child in shares.children:

@@ -2,6 +2,8 @@
 
 import asyncio
 import subprocess
+from contextlib import nullcontext
+from threading import Event
 
 import msgspec
 import psycopg
@@ -14,6 +16,7 @@ from ropewalk.app.data_tools.link.administration import resume
 from ropewalk.app.data_tools.link.database import open_database
 from ropewalk.app.data_tools.link.outbox import LinkOutbox
 from ropewalk.app.data_tools.link.receiver import LinkReceiver
+from ropewalk.app.data_tools.link.sources import SourceTable
 from ropewalk.errors import NotAccepted
 from ropewalk.storage.local.shared_memory import SharedMemory
 from tests.app.data_tools.link.conftest import OUTBOX
@@ -44,6 +47,36 @@ def test_a_table_is_copied_and_then_followed(app, team):
         ]:
             team(change)
             wait_until_equal(app, team)
+
+
+@pytest.mark.parametrize(("partitions", "atomic"), [(1, True), (3, True), (1, False)])
+def test_only_the_readers_of_an_atomic_table_wait_for_its_copies(team, monkeypatch, tmp_path, partitions, atomic):
+    async def paused_pages(source, database):
+        is_copying.set()
+        while not may_copy.is_set():
+            await asyncio.sleep(0.01)
+        async for page in pages(source, database):
+            yield page
+
+    def check_calls(rows_so_far):
+        app.rent.call_sync("for nobody")
+        with pytest.raises(NotAccepted, match="until the link has copied them") if atomic else nullcontext():
+            assert app.rows.__self__.using(deadline_s=0.3).call_sync() == rows_so_far
+
+    app, engine = team.link(rentals(atomic=atomic)), f"sqlite:{tmp_path}"
+    pages, is_copying, may_copy = SourceTable.pages, Event(), Event()
+    monkeypatch.setattr(SourceTable, "pages", paused_pages)
+    with app.open(engine, link=team.url, partitions=partitions):
+        check_calls([])
+        for rows in [], [[1, "ada"], [2, "ben"]]:
+            until_sync(is_copying.is_set)
+            check_calls(rows)
+            may_copy.set()
+            wait_until_equal(app, team)
+            is_copying.clear()
+            may_copy.clear()
+            if not rows:
+                team("ALTER TABLE customer ALTER name TYPE varchar USING upper(name)")
 
 
 def test_a_change_of_other_columns_adds_no_entry(app, team):

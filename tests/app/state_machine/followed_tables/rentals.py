@@ -64,6 +64,14 @@ def rentals(*, follows="customer", row=Customer, hides=True, version=1, **option
         return found
 
     @app.query
+    def email_of(id: int) -> str | None:
+        return customers[id].email
+
+    @app.query
+    def holder_of(email: str) -> int | None:
+        return (found := by_email.get(email)) and found.id
+
+    @app.query
     def runs() -> dict[str, int]:
         return {each.id: each.runs for each in rented}
 

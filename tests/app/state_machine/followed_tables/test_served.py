@@ -2,16 +2,22 @@
 
 stored/linked.backup was restored once, and then linked at batch 7. Batch 8 brought the customers 1 and 2 with one
 email, an unfit customer 3, a call of `waive`, and a `rent` for the year 2100.
+
+stored/unfit-marks.backup has the customers 1 and 2, and then a change of 1 and a new customer 3 that don't fit.
 """
 
 import asyncio
 import json
 from pathlib import Path
 
+import pytest
+
 from ropewalk import open_engine
 from ropewalk.app.database.store.schema import RESTORE_ID
+from ropewalk.errors import Failed
 from ropewalk.http.builtin_routes.dead_letter_routes import RetryAside, retry_aside
 from ropewalk.runtime.backups.restore import read_backup, restore
+from ropewalk.storage.local.memory import MemoryEngine
 from tests import patient_httpx as httpx
 from tests.app.data_tools.sql.conftest import Target
 from tests.app.state_machine.followed_tables.kills import run_seed
@@ -48,6 +54,20 @@ def test_the_mirror_takes_up_a_table_when_it_moves_and_no_caller_reaches_the_lin
             httpx.post(f"{server.url}/commands/rename", json={"customer": customer, "email": f"{customer}"})
         assert run("mirror", "--once", "--url", server.url, "--to", mirror.url).exit_code == 0
         assert mirror("SELECT count(*), count(email) FROM Customer") == [(9, 4)]
+
+
+def test_the_stored_marks_of_unfit_rows_fail_their_readers():
+    async def main():
+        await restore(read_backup(SAMPLE.with_name("unfit-marks.backup")), engine := MemoryEngine(), on_part=len)
+        async with linked(code := rentals(), engine) as relay:
+            assert await code.email_of.call(2) == "b"
+            for read, argument in (code.holder_of, "a"), (code.email_of, 3):
+                with pytest.raises(Failed, match="doesn't fit Customer"):
+                    await read.call(argument)
+            await relay.send(put(1, "c"), delete(3))
+            assert await code.emails.call() == {1: "c", 2: "b"}
+
+    asyncio.run(main())
 
 
 def test_the_stored_sample_keeps_its_cursor_unfit_rows_calls_and_dead_letters(tmp_path):

@@ -1,6 +1,7 @@
 """A followed table equals its source, and nothing but the link changes it."""
 
 import asyncio
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 from datetime import timedelta
 from random import Random
@@ -10,12 +11,13 @@ import pytest
 from ropewalk import Refuse
 from ropewalk.app.database.rows.codecs import to_json
 from ropewalk.app.database.store.keys import END, encode_key
+from ropewalk.app.database.store.schema import UNFIT_END, UNFIT_TABLES
 from ropewalk.app.errors import AppUsageError
 from ropewalk.app.node.admin.repair_calls import send_repair, send_step
 from ropewalk.app.state_machine.execution.repairs import Repair
 from ropewalk.app.state_machine.followed_tables.messages import LINK_STATE, Truncation
 from ropewalk.app.state_machine.repairs.messages import DescribeTable
-from ropewalk.errors import Rejected
+from ropewalk.errors import Failed, Rejected
 from ropewalk.testing.simulation.concurrent_calls import run_concurrently
 from ropewalk.testing.simulation.user_app import run_app
 from ropewalk.testing.verdict import SUCCEEDED, Passed
@@ -28,7 +30,8 @@ LAYOUTS = pytest.mark.parametrize(
 
 
 def notes(relay):
-    return relay.machine.store.page(LINK_STATE + b"\0", LINK_STATE + END, limit=9)
+    ranges = (LINK_STATE + b"\0", LINK_STATE + END), (UNFIT_TABLES, UNFIT_END)
+    return [note for each in ranges for note in relay.machine.store.page(*each, limit=9)]
 
 
 @LAYOUTS
@@ -52,12 +55,15 @@ def test_random_changes_with_duplicates_and_unfit_rows_leave_one_row_for_each_va
                 if number % 9 == 0:
                     await relay.copy_of(*(put(*each) for each in source.items()))
                 await relay.send(*changes)
-                rows = await code.emails.call()
+                rows = {}
+                for id_ in range(8):
+                    with suppress(Failed), pytest.raises(Refuse) if id_ not in source else nullcontext():
+                        rows[id_] = await code.email_of.call(id_)
                 assert rows.items() <= source.items()
                 assert {*rows.values()} == {*source.values()} - {5}
                 assert relay.state.unfit_rows.get("customer", 0) == len(source) - len(rows)
             await relay.send(*map(delete, source))
-            assert (notes(relay), relay.letters, relay.findings) == ([], [], "")
+            assert (notes(relay), relay.letters, relay.findings, await code.emails.call()) == ([], [], "", {})
 
     asyncio.run(main())
 
@@ -79,17 +85,40 @@ def test_a_second_copy_and_a_truncation_remove_more_rows_than_one_step_holds(par
 
 
 @pytest.mark.parametrize("tags", [None, ["x" * 600_000], ["x" * 2_000_000]], ids=["null", "large", "huge"])
-def test_a_row_that_does_not_fit_is_listed_and_not_served(tags):
+def test_a_row_that_does_not_fit_is_listed_and_fails_only_its_readers(tags):
     async def main():
         async with linked(code := rentals()) as relay:
             await relay.copy_of(put(1, "a"))
-            await relay.send(put(1, "b", tags=tags), put("no number"), put(2, "c"))
-            assert await code.emails.call() == {2: "c"}
-            assert "It lacks 2. Key 1: " in relay.findings
-            await relay.send(put(1, "b"), delete("no number"))
+            await relay.send(put(1, "b", tags=tags), put("no number"), put(2, "c"), put(3, "d", tags=tags))
+            assert (await code.email_of.call(2), await code.holder_of.call("e")) == ("c", None)
+            for read, *arguments in (code.email_of, 1), (code.email_of, 3), (code.holder_of, "a"), (code.emails,):
+                with pytest.raises(Failed, match="doesn't fit Customer"):
+                    await read.call(*arguments)
+            assert "It lacks 3. Key 1: " in relay.findings
+            await relay.send(put(1, "b"), delete("no number"), delete(3))
             assert (await code.emails.call(), relay.findings) == ({1: "b", 2: "c"}, "")
 
     asyncio.run(main())
+
+
+def test_a_row_that_does_not_fit_fails_its_readers_after_a_split_and_in_a_scan_of_one_field():
+    code = rentals()
+
+    @code.app.query
+    def addresses() -> list[str | None]:
+        return [email for (email,) in code.customers.all().values("email")]
+
+    with code.app.test() as test:
+        test.deliver(*(put(each, str(each)) for each in range(8)), *(put(each, 5) for each in range(1, 8)))
+        test.split(partitions=3)
+        assert code.email_of.call_sync(0) == "0"
+        for id_ in range(1, 8):
+            with pytest.raises(AppUsageError, match=f"Its key is {id_}"):
+                code.rent.call_sync("r", id_)
+        with pytest.raises(AppUsageError, match="doesn't fit"):
+            addresses.call_sync()
+        test.deliver(*(put(each, str(each)) for each in range(1, 8)))
+        assert addresses.call_sync() == [*"01234567"]
 
 
 def test_a_new_field_is_copied_and_survives_the_changes_that_lack_it(tmp_path):
