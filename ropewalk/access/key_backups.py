@@ -1,9 +1,10 @@
 """The key store's part of a backup's header: all grants, which have only the hashes of keys, and the data's marks.
 
-Not given:  revocations from after the restored moment.
+Not given:  revocations from after a backup, or after the end of an archive.
 Checked by: tests/access/test_data_marks.py
 """
 
+from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
@@ -53,6 +54,20 @@ class KeyExporter:
             saved = _SavedKeys(grants, sorted(await confirmed_marks(directory)))
             self._version, self._saved = version, msgspec.json.encode(saved)
         return self._saved
+
+
+def with_later_revocations(keys: bytes, later: Sequence[bytes]) -> bytes:
+    """Return a `Head.keys` with the revocations and rotations of later ones, which are given oldest first."""
+    saved = msgspec.json.decode(keys, type=_SavedKeys)
+    grants = {each.name: each for each in saved.grants}
+    for encoded in later:
+        for grant in msgspec.json.decode(encoded, type=_SavedKeys).grants:
+            if grant.is_revoked:
+                # Even a caller without a grant is refused, whatever roles its token has.
+                grants[grant.name] = msgspec.structs.replace(grants.get(grant.name, grant), is_revoked=True)
+            elif grant.name in grants:
+                grants[grant.name] = msgspec.structs.replace(grants[grant.name], keys=grant.keys)
+    return msgspec.json.encode(_SavedKeys([*grants.values()], saved.marks))
 
 
 def may_have_grants(head: Head) -> bool:

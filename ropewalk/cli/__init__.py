@@ -59,7 +59,7 @@ if TYPE_CHECKING:
         unpacked,
         zone_named,
     )
-    from ropewalk.cli_toolkit.options import Seconds, actor_options, as_cents, as_units, signed, stacked
+    from ropewalk.cli_toolkit.options import Seconds, actor_options, as_cents, as_time_ns, as_units, signed, stacked
     from ropewalk.cli_toolkit.registry import INSTALLED
     from ropewalk.cli_toolkit.tables import dollars, moment, print_rows, print_table
     from ropewalk.cli_toolkit.terminal import error_console, open_console, reporting, say, say_document, spinner
@@ -105,6 +105,7 @@ __all__ = [
     "WrongService",
     "actor_options",
     "as_cents",
+    "as_time_ns",
     "as_units",
     "atomic_write_to",
     "client_options",

@@ -9,9 +9,12 @@ import os
 import re
 import sys
 from collections.abc import Callable
+from datetime import datetime, timedelta
 from typing import Any, Final, TypeVar
 
 import click
+
+from ropewalk.core.timestamps import EPOCH
 
 F = TypeVar("F", bound=Callable[..., object])
 
@@ -85,6 +88,20 @@ def as_units(_: click.Context, __: click.Parameter, text: str) -> str:
     if not (text.isascii() and text.isdigit() and int(text[:_DIGITS_MAX]) <= _UNITS_MAX and len(text) <= _DIGITS_MAX):
         raise click.BadParameter(f"{text!r} is not an amount. Use a whole number, like 1250 for 12.50 dollars.")
     return text
+
+
+def as_time_ns(_: click.Context, __: click.Parameter, text: str | None) -> int | None:
+    """Parse an ISO 8601 time with a zone."""
+    if text is None:
+        return None
+    try:
+        time = datetime.fromisoformat(text)
+        if time.tzinfo is not None:
+            return (time.astimezone(EPOCH.tzinfo) - EPOCH) // timedelta(microseconds=1) * 1_000
+        problem = "has no time zone"
+    except (ValueError, OverflowError):
+        problem = "is not a time"
+    raise click.BadParameter(f"{text!r} {problem}. Write 2027-01-05T14:04:00Z or 2027-01-05T15:04:00+01:00.")
 
 
 def as_cents(_: click.Context, __: click.Parameter, text: str) -> int:

@@ -42,6 +42,7 @@ if TYPE_CHECKING:
         Purgeable,
         Received,
         Request,
+        Restore,
         Saved,
     )
     from ropewalk.core.mailbox import Retention
@@ -59,6 +60,7 @@ if TYPE_CHECKING:
     )
     from ropewalk.core.partitioning import PartitionId, log_name, partition_of
     from ropewalk.core.refusals import Refused
+    from ropewalk.core.restores import deadline_time_ns
     from ropewalk.core.timestamps import EPOCH, utc
     from ropewalk.core.vector_clock import VectorClock
 else:
@@ -114,12 +116,14 @@ __all__ = [
     "ReportingMachine",
     "Request",
     "Respond",
+    "Restore",
     "Retention",
     "Saved",
     "Send",
     "StoreSizes",
     "VectorClock",
     "checksum",
+    "deadline_time_ns",
     "decode_value",
     "encode_message",
     "encode_value",

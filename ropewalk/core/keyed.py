@@ -55,11 +55,13 @@ from ropewalk.core.machine import (
     Message,
     Outcome,
     Received,
+    Restore,
     Saved,
     Shape,
     Step,
 )
 from ropewalk.core.partitioning import PartitionId
+from ropewalk.core.restores import deadline_time_ns
 from ropewalk.core.round_trip import ANYTHING, FLAT_BYTES, LEVELS_LEFT, UNREADABLE, UNWRITABLE
 from ropewalk.core.schema_fingerprint import fields_of, fingerprint, module_of
 from ropewalk.errors import (
@@ -105,6 +107,8 @@ class Entry(msgspec.Struct, Generic[C], frozen=True, gc=False):
 
     `caller` is the verified caller of a request under access control, without OAuth scopes. It is None for timers,
     messages (which include the steps of sagas and the parts of transactions), and calls within the program.
+
+    `restores` are those that the data has been through. Pass them to `deadline_time_ns`, to judge a deadline.
     """
 
     command: C
@@ -116,6 +120,7 @@ class Entry(msgspec.Struct, Generic[C], frozen=True, gc=False):
     tag: bytes = b""
     site: str = ""
     caller: Caller | None = None
+    restores: Sequence[Restore] = ()
 
 
 class Applied(msgspec.Struct, Generic[V], frozen=True, gc=False):
@@ -171,6 +176,7 @@ class KeyedMachine(Generic[V, C, Q]):
     plain strings, for example, not enum members. The machine then stores them without decoding them again, and
     `check` raises Bug if one differs. `group` returns a value's group, so that `core.keyed_state.state.keys_in` need
     not scan all values. `rewound` moves a value's deadlines back by the given nanoseconds: see `rewind`.
+    In records from the version `holds_timers_from` on, the timers of restored data wait until it is resumed.
 
     `stores` opens an ordered store by name. Values, timers and tombstones are then written to stores, so that a
     snapshot writes only what changed. With `on_disk` the values are only there, and not also in a dict.
@@ -205,6 +211,7 @@ class KeyedMachine(Generic[V, C, Q]):
         exact: bool = False,
         group: Callable[[V], str | None] | None = None,
         rewound: Callable[[V, int], V] | None = None,
+        holds_timers_from: int | None = None,
         stores: Callable[[str], OrderedStore] | None = None,
         on_disk: bool = False,
         cached: bool = False,
@@ -220,7 +227,7 @@ class KeyedMachine(Generic[V, C, Q]):
         self.version = version
         self.defined_in = module_of(apply)
         self.reply_type = object if reply is None else reply
-        self._rewound = rewound
+        self._rewound, self._holds_timers_from = rewound, holds_timers_from
         self.shape = Shape(b"" if reply is None else fingerprint(reply), fingerprint(value), fields_of(value))
         self._apply = apply
         self._shown = shown
@@ -309,6 +316,8 @@ class KeyedMachine(Generic[V, C, Q]):
         self._raise_caught_error()
         self._value_store.end()
         wakes_at_ns = self._timers.heap[0][0] if self._timers.heap else None
+        if batch.restores and wakes_at_ns is not None and self._timer_time_ns(batch, wakes_at_ns) < wakes_at_ns:
+            wakes_at_ns = None
         causes = Causes(self._sent_by, self._published_by, self._set_by, self._fired)
         return Outcome(
             self._replies,
@@ -327,7 +336,7 @@ class KeyedMachine(Generic[V, C, Q]):
         replies, decode = self._replies, self._decode_request
         time_ns, position, version, settings = batch.time_ns, batch.position, batch.version, batch.settings
         apply, seen, do, site = self._apply, self._state, self._do, self._given_at
-        images = None if self._undo_log is None else self._undo_log.images
+        images, restores = None if self._undo_log is None else self._undo_log.images, batch.restores
         for index, request in enumerate(batch.requests):
             try:
                 command = decode(request.command)
@@ -336,7 +345,7 @@ class KeyedMachine(Generic[V, C, Q]):
                     f"{self.name} can't read a command in the record at position {batch.position} ({error}). "
                     "Nothing was skipped. Start the newer program that wrote it."
                 ) from error
-            entry = Entry(command, time_ns, position, "", version, settings, b"", site, request.caller)
+            entry = Entry(command, time_ns, position, "", version, settings, b"", site, request.caller, restores)
             if self._failed_before:
                 replies.append(self._tried(Step.REQUEST, index, entry))
                 continue
@@ -536,8 +545,9 @@ class KeyedMachine(Generic[V, C, Q]):
 
     def _entry(self, command: C, batch: Batch, message: Received | None = None) -> Entry[C]:
         sender, tag = ("", b"") if message is None else (message.sender, message.tag)
+        version, settings, site = batch.version, batch.settings, self._given_at
         return Entry(
-            command, batch.time_ns, batch.position, sender, batch.version, batch.settings, tag, self._given_at
+            command, batch.time_ns, batch.position, sender, version, settings, tag, site, None, batch.restores
         )
 
     def _tried(
@@ -612,9 +622,8 @@ class KeyedMachine(Generic[V, C, Q]):
             except UNREADABLE as error:
                 replies.append(self._receive_unreadable(index, message, batch, error))
             else:
-                entry = Entry(
-                    command, time_ns, position, message.sender, version, settings, message.tag, self._given_at
-                )
+                sender, tag, site = message.sender, message.tag, self._given_at
+                entry = Entry(command, time_ns, position, sender, version, settings, tag, site, None, batch.restores)
                 # A transaction sends each part to its own key, and its commit must not fail.
                 is_exempt = message.is_reply or bool(message.tag and self._held_by)
                 replies.append(self._tried(step, index, entry, checks_home=checks_homes and not is_exempt))
@@ -722,17 +731,24 @@ class KeyedMachine(Generic[V, C, Q]):
         """Return the number of changes that this batch has made so far."""
         return len(self._value_store.written) + len(self._sent) + len(self._events) + len(self._set_by)
 
+    def _timer_time_ns(self, batch: Batch, time_ns: int) -> int:
+        """Return the time up to which timers are due at `time_ns`."""
+        if self._holds_timers_from is None or batch.version < self._holds_timers_from:
+            return time_ns
+        return deadline_time_ns(batch.restores, time_ns)
+
     def _fire_due(self, batch: Batch) -> bytes:
         """Fire the due timers. Return the command of the first timer they set that is already due, if any."""
         timers, heap = self._timers, self._timers.heap
         set_before = timers.last_number if batch.rules >= 1 else None
         later: list[Timer] = []
+        time_ns = self._timer_time_ns(batch, batch.time_ns) if batch.restores else batch.time_ns
         for index in range(TIMERS_FIRED_MAX):
             while heap and set_before is not None and heap[0][1] > set_before:
-                if heap[0][0] > batch.time_ns:
+                if heap[0][0] > time_ns:
                     break
                 later.append(timers.pop())
-            if not heap or heap[0][0] > batch.time_ns:
+            if not heap or heap[0][0] > time_ns:
                 break
             _, self._firing, encoded = timers.pop()
             before = self._changes

@@ -193,6 +193,19 @@ UNKNOWN_CAUSES: Final = Causes()
 """Causes for a machine that reports none: its replies are traced, but its messages and events are not."""
 
 
+class Restore(msgspec.Struct, frozen=True):
+    """A restore to `moment_ns`, which has lost the later records: see `core.restores`.
+
+    It was made at `restored_ns`, when the partition's newest event was `last_event`. `resumed_ns` is 0 while the data
+    is held.
+    """
+
+    moment_ns: int
+    restored_ns: int
+    resumed_ns: int = 0
+    last_event: int = 0
+
+
 class Batch(msgspec.Struct, frozen=True, gc=False):
     """A valid log record, as a machine sees it. Its messages are applied first, then its requests.
 
@@ -204,7 +217,8 @@ class Batch(msgspec.Struct, frozen=True, gc=False):
     that a fixed program reaches the same state. `newer_senders` are its messages' senders that run a newer machine
     version. `evaluated` has the results of the commands, if the leader has run them (`core.proposal`).
     `ids_kept_ns` is the period of its term's `Retention`, or 0 if the term has none. `discarded` are the dead
-    letters that an operator deletes with this record.
+    letters that an operator deletes with this record. `restores` are those that the data has been through, and
+    `resumed` those whose hold this record ends.
     """
 
     position: Position
@@ -219,6 +233,8 @@ class Batch(msgspec.Struct, frozen=True, gc=False):
     evaluated: bytes = b""
     ids_kept_ns: int = 0
     discarded: Sequence[Received] = ()
+    restores: Sequence[Restore] = ()
+    resumed: Sequence[Restore] = ()
 
 
 class Outcome(msgspec.Struct, frozen=True):

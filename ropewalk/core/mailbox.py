@@ -48,6 +48,9 @@ READERS: Final = f"{EVENTS}reader:"
 MARKS: Final = f"{EVENTS}mark:"
 """Name prefix of senders whose number is a subscriber's note about its sources: see `ropewalk.events.positions`."""
 
+RESTORES: Final = f"{EVENTS}restore:"
+"""Name prefix of senders whose number is a fact about a restore: see `ropewalk.core.restores`."""
+
 
 class Envelope(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A message in transit. With a `tag`, the receiver's reply comes back as another envelope."""

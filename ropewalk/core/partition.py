@@ -53,6 +53,7 @@ from ropewalk.core.machine import (
     Received,
     Request,
     Resharding,
+    Restore,
     Rewindable,
     Saved,
     Shape,
@@ -61,6 +62,7 @@ from ropewalk.core.machine import (
 )
 from ropewalk.core.mailbox import (
     READERS,
+    RESTORES,
     Delivery,
     Discard,
     Envelope,
@@ -80,6 +82,7 @@ from ropewalk.core.partitioning import Topology
 from ropewalk.core.proposal import REUSED, SEALED, Evaluating, Proposal, ResultStore
 from ropewalk.core.recent_writes import GENERATION_KEYS, RecentWrites
 from ropewalk.core.reply_store import ReplyStore
+from ropewalk.core.restores import EVENTS, cursor_of, restores_in
 from ropewalk.core.result_digests import NOTED_WITHIN, ResultDigests
 from ropewalk.core.round_trip import UNWRITABLE
 from ropewalk.core.trace_context import Traces
@@ -141,6 +144,8 @@ class Partition:
         self.rewinds = 0
         """How often this replica has seen `time_ns` set back. It is not saved."""
         self.wakes_at_ns: int | None = None
+        self.restores: Sequence[Restore] = ()
+        self._resumed: Sequence[Restore] = ()
         self._confirmed: deque[Position] = deque()
         """For each admitted record that is not applied yet: its writer's head when it was sent."""
         self._is_half_applied = False
@@ -235,7 +240,7 @@ class Partition:
         # A leader's clock may be behind its predecessor's: time stands still until it has caught up.
         self.time_ns = max(self.time_ns, stored.record.time_ns)
         self._confirmed.popleft()
-        self._is_half_applied = True
+        self._is_half_applied, self._resumed = True, ()
         replies = self._answer(stored, *self._take_note(stored.record.notes))
         self._is_half_applied = False
         self.applied = Head(stored.link.position, stored.link.checksum)
@@ -386,6 +391,7 @@ class Partition:
         self._sessions.load(parts["sessions"])
         self.replies.load(parts)
         self.mailbox.load(parts["mailbox"])
+        self.restores = restores_in(self.mailbox.counts().accepted)
         self.feed.load(parts["feed"], older=parts.get("older"))
         self.feed.readers.load(self.mailbox.counts().accepted, parts.get("readers"), time_ns=saved.time_ns)
         self.aside.load(parts)
@@ -486,6 +492,8 @@ class Partition:
                     self.traces.arrive(note.sender, note.traces)
                     if note.sender.startswith(READERS):
                         self.feed.readers.note(note.sender, self.mailbox.taken_in(note.sender), time_ns=self.time_ns)
+                    elif note.sender.startswith(RESTORES):
+                        self._note_restore()
                 case Receipt(receiver, through):
                     # What is only shown has not sent all that its receivers have.
                     if not self.only_shows or self.stores_results:
@@ -516,6 +524,17 @@ class Partition:
                     if isinstance(self.machine, Purgeable):
                         self.machine.forget_before(before_ns)
         return messages, again, discarded
+
+    def _note_restore(self) -> None:
+        for each in restores_in(self.mailbox.counts().accepted):
+            if each.last_event < 0:
+                self.mailbox.take_in(cursor_of(each.restored_ns, EVENTS, self.feed.last + 1))
+        held = {each.restored_ns for each in self.restores if not each.resumed_ns}
+        self.restores = restores_in(self.mailbox.counts().accepted)
+        self._resumed = [
+            *self._resumed,
+            *(each for each in self.restores if each.resumed_ns and each.restored_ns in held),
+        ]
 
     def _rewind(self, to_ns: int) -> None:
         if not isinstance(self.machine, Rewindable):
@@ -555,6 +574,8 @@ class Partition:
                 evaluated,
                 0 if retention is None else retention.period_ns,
                 discarded,
+                self.restores,
+                self._resumed,
             )
             outcome = self.machine.apply(batch)
             if self._checks_outcomes:
@@ -669,6 +690,12 @@ def _with_failures(replies: Sequence[bytes], failures: Sequence[Failure]) -> Seq
 def saved_head(parts: Mapping[str, bytes | memoryview]) -> Head:
     """Return the head of a snapshot: the last record that it includes."""
     return msgspec.msgpack.decode(parts["partition"], type=_Saved).head
+
+
+def saved_end(parts: Mapping[str, bytes | memoryview]) -> tuple[Head, int, int, int]:
+    """Return the head, term, machine version and time of a snapshot's last record."""
+    saved = msgspec.msgpack.decode(parts["partition"], type=_Saved)
+    return saved.head, saved.term, saved.version, saved.time_ns
 
 
 def saved_partitions(parts: Mapping[str, bytes | memoryview]) -> int:

@@ -4,9 +4,11 @@ An anchor is an event's number, followed by `ANCHOR_BITS` bits of a checksum of 
 do, and a mailbox stores the newest one like a cursor, under a second sender that has no messages.
 
 Once that event is no longer retained, the identity of the source's data decides. A remote source's is stored under a
-third sender, `IDENTITIES`, as a serial number followed by 40 bits of the identity.
+third sender, `IDENTITIES`, as a serial number followed by 40 bits of the identity. A fourth,
+`BRANCHES`, has the time of the source's last restore that the subscriber has followed. After a later one, the anchor
+must not be beyond the restored events.
 
-Not given:  noticing a restore once the anchor's event is gone; one replaced log in a million passes by chance.
+Not given:  noticing a copy once the anchor's event is gone; one replaced log in a million passes by chance.
 Checked by: tests/events/test_subscriptions.py
 """
 
@@ -18,11 +20,12 @@ from zlib import crc32
 from ropewalk.core.mailbox import ANCHOR_BITS, EVENTS
 from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.http.builtin_routes import event_routes
-from ropewalk.http.builtin_routes.event_routes import EventView, Feeds, GetEvents, GetFeeds
+from ropewalk.http.builtin_routes.event_routes import EventView, Feeds, FeedState, GetEvents, GetFeeds
 from ropewalk.http.clients.client import ServiceClient
 from ropewalk.http.problems import Problem
 
 IDENTITIES: Final = f"{EVENTS}id:"
+BRANCHES: Final = f"{EVENTS}branch:"
 _IDENTITY_BITS: Final = 40
 
 
@@ -37,6 +40,11 @@ def with_identity(stored: int, identity: str) -> int:
     bits = int.from_bytes(blake2b(identity.encode(), digest_size=_IDENTITY_BITS // 8).digest())
     serial, stored_bits = divmod(stored, 1 << _IDENTITY_BITS)
     return stored if serial and bits == stored_bits else (serial + 1) << _IDENTITY_BITS | bits
+
+
+def branch_of(feed: FeedState) -> int:
+    """Return the time of a feed's last restore, or 0."""
+    return max((each.time_ns for each in feed.restores or ()), default=0)
 
 
 async def check_replay(
@@ -71,8 +79,8 @@ async def _has_anchor(client: ServiceClient, partition: int, anchor: int) -> boo
     return bool(page.events) and anchor_of(page.events[0]) == anchor
 
 
-async def find_mismatch(client: ServiceClient, partition: int, anchor: int, identity: int) -> str | None:
-    """Return how a source's partition contradicts an anchor and the stored `identity`, if it does."""
+async def find_mismatch(client: ServiceClient, partition: int, anchor: int, identity: int, branch: int) -> str | None:
+    """Return how a source's partition contradicts an anchor and the stored `identity` and `branch`, if it does."""
     if not (number := anchor >> ANCHOR_BITS):
         return None
     try:
@@ -80,9 +88,13 @@ async def find_mismatch(client: ServiceClient, partition: int, anchor: int, iden
     except Problem as error:
         if error.name != event_routes.GONE:
             raise
-        present = identity and (await client.ask(event_routes.FEEDS, GetFeeds(describe=True))).identity
-        is_other = isinstance(present, str) and with_identity(identity, present) != identity
-        return "the source's data has another identity now" if is_other else None
+        feeds = await client.ask(event_routes.FEEDS, GetFeeds(describe=True))
+        if identity and feeds.identity and with_identity(identity, feeds.identity) != identity:
+            return "the source's data has another identity now"
+        for restore in feeds.partitions[partition].restores or ():
+            if restore.time_ns > branch and restore.last < number:
+                return f"the source was restored to its event {restore.last}"
+        return None
     if page.events:
         return None if anchor_of(page.events[0]) == anchor else "another event has that number now"
     # A replica catches up only for a reader that is ahead of it.

@@ -6,7 +6,9 @@
 
 `source` names the log and `sequence` (the standard extension) the event's number in it: of one source, sequences
 compare as strings do, and have no gaps. The id holds the event's time too, so that a log that was begun anew does not
-repeat the ids of the old one. `traceparent` and `tracestate` (the standard extension for tracing) name the span that
+repeat the ids of the old one. An app's event may have a `seeded_id` instead.
+
+`traceparent` and `tracestate` (the standard extension for tracing) name the span that
 caused the event, if that was traced.
 
 Pure:       no I/O, clock or randomness.
@@ -20,6 +22,9 @@ from functools import lru_cache
 from typing import Final
 
 import msgspec
+
+from ropewalk.core.codec import checksum
+from ropewalk.core.machine import Event
 
 MEDIA_TYPE: Final = "application/cloudevents+json"
 SPECVERSION: Final = "1.0"
@@ -64,11 +69,20 @@ class Origin(msgspec.Struct, frozen=True, gc=False):
     log_name: str
     number: int
     time_ns: int
+    seeded_id: str = ""
 
     @property
     def event_id(self) -> str:
         """The event's unique id. It has no dots, because webhook signatures use them as separators."""
+        if self.seeded_id:
+            return self.seeded_id.translate(_DASHED)
         return f"{self.log_name.translate(_DASHED)}-{self.number}-{self.time_ns:x}"
+
+
+def seeded_id(service: str, event: Event) -> str:
+    """Return the id that an app's event has again if a restore repeats it, or an empty text without a seed."""
+    # A consumer takes two messages with one id for equal, so other data gets another id.
+    return f"{service}-{checksum(event.seed, event.data).hex()}" if event.seed else ""
 
 
 class _Trace(msgspec.Struct, omit_defaults=True):

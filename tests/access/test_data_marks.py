@@ -1,6 +1,7 @@
 """Secured data stays secured, and a restore has the grants, or admits nobody without a new one."""
 
 import asyncio
+from datetime import UTC, datetime
 from pathlib import Path
 
 import msgspec
@@ -11,7 +12,7 @@ from ropewalk import App, open_engine
 from ropewalk.access import open_guarded_nodes
 from ropewalk.access.data_marks import stored_marks
 from ropewalk.access.key_backups import may_have_grants, restore_keys
-from ropewalk.access.key_store import CreateKey, FindKey, Grant, KeyHash, Revoke
+from ropewalk.access.key_store import CreateKey, FindKey, GetGrant, Grant, KeyHash, Revoke, RotateKey
 from ropewalk.cli.data.restore import restore
 from ropewalk.errors import Rejected
 from ropewalk.runtime.backups.backup import open_backup
@@ -114,10 +115,38 @@ async def test_an_archive_has_the_keys_and_revocations_from_after_its_base(tmp_p
         await node.guard._directory.confirm()
         await touch.call()
     words = [str(tmp_path / "a"), "--engine", url, "--access", str(folder / "node")]
-    assert "Later revocations" in (await asyncio.to_thread(CliRunner().invoke, restore, words)).output
+    assert "are restored too" in (await asyncio.to_thread(CliRunner().invoke, restore, words)).output
     async with app.open(url, access=folder / "node") as node:
         grants = [await node.guard._directory.find(FindKey(name)) for name in ("kept", "revoked")]
     assert [each.is_revoked for each in grants] == [False, True]
+
+
+async def test_a_restore_to_an_earlier_moment_has_the_later_revocations_and_rotations(tmp_path: Path) -> None:
+    access, archive, app = access_folder(tmp_path / "acc") / "node", tmp_path / "archive", App("idle")
+
+    @app.command
+    def touch() -> None:
+        pass
+
+    def create(name: str) -> CreateKey:
+        return CreateKey(Grant(f"key:{name}", ("client",), keys=(KeyHash(name),)))
+
+    later = Revoke("key:leaked"), RotateKey("key:rotated", "new", 0), create("later"), Revoke("oidc:ada")
+    moments = []
+    for commands in [*map(create, ("kept", "leaked", "rotated"))], (), later, ():
+        moments.append(datetime.now(UTC).isoformat())
+        async with app.open(f"sqlite:{tmp_path}/old", access=access, archive=archive) as node:
+            for command in commands:
+                await node.guard._directory.store.call(command)
+            await node.guard._directory.confirm()
+            await touch.call()
+    words = [str(archive), "--engine", f"sqlite:{tmp_path}/new", "--access", str(access), "--at", moments[1]]
+    assert (await asyncio.to_thread(CliRunner().invoke, restore, words)).exit_code == 0
+    async with app.open(f"sqlite:{tmp_path}/new", access=access) as node:
+        find = node.guard._directory.find
+        grants = [await find(FindKey(each)) for each in ("kept", "leaked", "rotated", "new", "later")]
+        assert [each and not each.is_revoked for each in grants] == [True, False, None, True, None]
+        assert (await find(GetGrant("oidc:ada"))).is_revoked
 
 
 async def test_the_stored_keys_of_a_backup_are_restored(tmp_path: Path) -> None:

@@ -6,7 +6,6 @@ Checked by: tests/cli/test_archive.py
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Final
 
@@ -18,7 +17,7 @@ from ropewalk.cli_toolkit.terminal import error_console, say
 from ropewalk.errors import Rejected
 from ropewalk.net.security.access_folder import AccessFolder
 from ropewalk.runtime.archive.audit import AuditedTimeline, audit_timeline
-from ropewalk.runtime.archive.layout import EPOCH, IDENTITY, format_time
+from ropewalk.runtime.archive.layout import IDENTITY, format_time
 from ropewalk.runtime.archive.store import ArchiveStore
 from ropewalk.runtime.archive.timeline_writer import CAUSES
 from ropewalk.storage.transfer.buckets import open_bucket
@@ -29,20 +28,6 @@ key_option: Final = click.option(
     envvar="ROPEWALK_ACCESS",
     help="For an encrypted archive: the node's access folder or secret. Or set ROPEWALK_ACCESS.",
 )
-
-
-def as_time_ns(_: click.Context, __: click.Parameter, text: str | None) -> int | None:
-    """Parse an ISO 8601 time with a zone."""
-    if text is None:
-        return None
-    try:
-        time = datetime.fromisoformat(text)
-        if time.tzinfo is not None:
-            return (time.astimezone(EPOCH.tzinfo) - EPOCH) // timedelta(microseconds=1) * 1_000
-        problem = "has no time zone"
-    except (ValueError, OverflowError):
-        problem = "is not a time"
-    raise click.BadParameter(f"{text!r} {problem}. Write 2027-01-05T14:04:00Z or 2027-01-05T15:04:00+01:00.")
 
 
 def is_archive(where: str) -> bool:

@@ -16,8 +16,8 @@ from typing import IO, Final, NamedTuple
 import click
 import msgspec
 
-from ropewalk.access.key_backups import may_have_grants, restore_keys
-from ropewalk.cli.data.archives import as_time_ns, key_option, reading_archive
+from ropewalk.access.key_backups import may_have_grants, restore_keys, with_later_revocations
+from ropewalk.cli.data.archives import key_option, reading_archive
 from ropewalk.cli.data.backup import read_whole, services_in, told
 from ropewalk.cli.data.repartition import Program, next_step, to_divide
 from ropewalk.cli.data.restored_work import (
@@ -27,6 +27,7 @@ from ropewalk.cli.data.restored_work import (
     pending_work,
 )
 from ropewalk.cli.launch.nodes import FOLDER, NODES_MAX, engine_in
+from ropewalk.cli_toolkit.options import as_time_ns
 from ropewalk.cli_toolkit.progress import showing_progress
 from ropewalk.cli_toolkit.tables import moment
 from ropewalk.cli_toolkit.terminal import say
@@ -37,10 +38,11 @@ from ropewalk.errors import RopewalkError, reason_of, sentence
 from ropewalk.host.system import now_ns
 from ropewalk.net.urls import without_password
 from ropewalk.runtime.archive.layout import format_time
-from ropewalk.runtime.archive.recovery import plan_recovery
+from ropewalk.runtime.archive.recovery import later_keys, plan_recovery
 from ropewalk.runtime.archive.replacement import Replacement, new_replacement, read_replacement, write_replacement
 from ropewalk.runtime.backups.restore import read_backup, restore_divided
 from ropewalk.runtime.backups.restore import restore as restore_whole
+from ropewalk.runtime.replicas.restore_records import write_restore
 from ropewalk.runtime.service.service import Service
 from ropewalk.storage.local.identity import Hold, new_id, register_of, update_record
 from ropewalk.storage.ports.engine import Engine
@@ -227,7 +229,8 @@ def restore(
     else:
         _show(restored, None if found is None else found.service, name=service or "", nodes=nodes)
         if done.keys:
-            say("The API keys and grants are restored too. Later revocations are lost, so repeat them.")
+            later = "Later revocations" if is_file else "Revocations from after the archive's end"
+            say(f"The API keys and grants are restored too. {later} are lost, so repeat them.")
         elif may_have_grants(done):
             say("With --access, only the admin key works until you run `ropewalk access import`.")
 
@@ -244,6 +247,9 @@ async def _verified_archive(
     async with reading_archive(where, access, quiet=quiet) as store:
         downloads = FolderBucket(_download_folder(where)) if "://" in where else None
         recovery = await plan_recovery(store, spool, at_ns=at_ns, timeline=timeline, cache=downloads)
+        if recovery.head.keys and (at_ns is not None or timeline is not None):
+            keys = with_later_revocations(recovery.head.keys, await later_keys(store, recovery.head.time_ns))
+            recovery.head = msgspec.structs.replace(recovery.head, keys=keys)
         replacement = await read_replacement(store.bucket)
     return _Source(recovery.head, recovery.frames, recovery.timeline.number, recovery.complete_ns, replacement)
 
@@ -309,8 +315,9 @@ async def _restore(
                     )
         finally:
             await engine.close()
-        engine = open_engine(url)
+        engine, moment_ns = open_engine(url), source.complete_ns or done.time_ns
         try:
+            await write_restore(engine, done.partitions.values(), moment_ns=moment_ns, now_ns=now_ns())
             # An engine that can't store the hold still has its queues paused.
             work = await pending_work(engine, done, pauses=paused or (bool(hold) and register_of(engine) is None))
             await mark_restored_apps(engine, done, work)

@@ -9,7 +9,7 @@ import os
 import shlex
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from typing import Final, cast
+from typing import cast
 
 import msgspec
 
@@ -28,7 +28,7 @@ from ropewalk.coordination.workflows.messages import HoldTimeouts, Listed, ListR
 from ropewalk.coordination.workflows.service import journal_service
 from ropewalk.coordination.workflows.state import State as RunState
 from ropewalk.core.chain import START
-from ropewalk.core.codec import Kind, Record, decode_value, encode_message, encode_record
+from ropewalk.core.codec import Kind, Record, decode_value, encode_message
 from ropewalk.core.machine import NO_ID, Request
 from ropewalk.core.mailbox import Delivery, Evaluated
 from ropewalk.core.partition import Partition
@@ -37,19 +37,14 @@ from ropewalk.errors import RopewalkError
 from ropewalk.events.kafka.topic import LABEL_PREFIX
 from ropewalk.events.webhooks.messages import ListEndpoints, State, SwitchEndpoint
 from ropewalk.events.webhooks.service import endpoint_service
-from ropewalk.host.retry_loops import retry
 from ropewalk.host.system import new_writer
 from ropewalk.runtime.partition.local import lead
 from ropewalk.runtime.partition.recovery import recover, shape_of
 from ropewalk.runtime.partition.writer import Identity
+from ropewalk.runtime.replicas.restore_records import append_alone
 from ropewalk.runtime.service.service import Service
 from ropewalk.storage.ports.engine import Engine, Storage
 from ropewalk.storage.transfer.backup_format import Head
-
-_APPEND_S: Final = 15.0
-"""How long a failed append is retried. The engine's servers may have to elect a leader."""
-
-_APPEND_AGAIN_S: Final = 0.2
 
 
 class PendingJobs(msgspec.Struct, frozen=True):
@@ -254,14 +249,7 @@ async def _append(engine: Engine, place: PartitionId, partition: Partition, resu
     record = Record(
         Kind.BATCH, machine.version, partition.term, partition.time_ns, partition.head, new_writer(), [], notes
     )
-    log = (await engine.open(place.service, place.partition)).log
-
-    async def append() -> None:
-        # A replicated log takes no record from a handle that has not read to its end. The chain skips a duplicate.
-        await log.read(after=partition.head.position, limit=1)
-        await log.append(encode_record(record)[0])
-
-    await retry(append, pause_s=_APPEND_AGAIN_S, within_s=_APPEND_S)
+    await append_alone((await engine.open(place.service, place.partition)).log, record)
 
 
 async def _jobs(owner: str, engine: Engine, time_ns: int, *, pauses: bool) -> list[PendingJobs]:

@@ -27,6 +27,8 @@ class Draft:
     ) -> None:
         self.now_ns = now_ns
         self.version = version
+        self.number_floor = 0
+        """A number above all that a restore may have lost. No partition gives out one each microsecond."""
         self._position = position
         self.bounds = bounds
         self._state = state
@@ -76,7 +78,7 @@ class Draft:
         numbers = self.get(NUMBERS)
         # A partition that others were divided from has none, but it goes on at their position.
         last = numbers.last if isinstance(numbers, Numbers) else self._position * NUMBERS_PER_RECORD
-        number = last + 1
+        number = max(last, self.number_floor) + 1
         self.put(NUMBERS, Numbers(number))
         return number
 

@@ -5,7 +5,7 @@
 
 Since version 2, a claim waits if others use the semaphore with a different permit count; version 1 refused it. Since
 version 3, a removed limit ends once all permits are free; in version 2 it lasted while anybody was waiting. Since
-version 4, a claim records when it was granted.
+version 4, a claim records when it was granted. Since version 5, numbers rise past a restore's time in microseconds.
 
 Pure:       no I/O, clock or randomness.
 Promise:    no more permits are held than exist, and none by a session that has ended; no number is issued twice; no
@@ -45,7 +45,7 @@ from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import invariant
 
 NAME = "coordination"
-VERSION = 4
+VERSION = 5
 
 _CONFIG = "config:"
 _NUMBER_MAX = 2**63
@@ -100,6 +100,9 @@ def apply(
 ) -> Applied[Value]:
     """Apply one command or timer. A refusal changes nothing."""
     draft = Draft(state, now_ns=entry.time_ns, position=entry.position, bounds=bounds, version=entry.version)
+    if entry.restores and entry.version >= 5:
+        restore = entry.restores[-1]
+        draft.number_floor = max(restore.restored_ns, restore.resumed_ns) // 1_000
     reply = _reply(draft, entry.command)
     # Whatever was drafted for it: a refusal changes nothing.
     return Applied(reply) if isinstance(reply, messages.Refused | messages.Busy) else draft.applied(reply)

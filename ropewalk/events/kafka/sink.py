@@ -18,11 +18,10 @@ from typing import TYPE_CHECKING, Final, NoReturn, cast
 import msgspec
 
 from ropewalk.core.attention import STALLED_S, Finding
-from ropewalk.core.codec import checksum
 from ropewalk.core.event_readers import ReaderMode
 from ropewalk.core.trace_context import UNTRACED
 from ropewalk.errors import Rejected, sentence
-from ropewalk.events.cloudevents import Origin, attributes_of
+from ropewalk.events.cloudevents import Origin, attributes_of, seeded_id
 from ropewalk.events.kafka.headers import headers_of
 from ropewalk.events.kafka.producer import OutgoingMessage, TopicProducer, open_producer
 from ropewalk.events.kafka.topic import KafkaTopic
@@ -208,8 +207,7 @@ class _Sink:
             is_wanted = event.kind not in self.internal if self.kinds is None else event.kind in self.kinds
             if is_wanted:
                 origin = Origin(log, numbered.number, numbered.time_ns)
-                # A consumer takes two messages with one id for equal, so other data gets another id.
-                id_ = f"{self.feed.name}-{checksum(event.seed, event.data).hex()}" if event.seed else origin.event_id
+                id_ = seeded_id(self.feed.name, event) or origin.event_id
                 if self.skip and id_ in self.skip:
                     LOG.warning("%s skips the event %s for %s.", self.feed.name, id_, self.subscriber)
                     continue

@@ -34,14 +34,14 @@ from ropewalk.events.cloudevents import (
     JSON,
     MEDIA_TYPE,
     UNTRACED,
-    Origin,
     cloud_event,
     plain,
     trace_in,
 )
 from ropewalk.events.merge import Horizons, TimeMerge
+from ropewalk.events.positions import read_positions, store_marks
 from ropewalk.events.webhooks.early_retry import EarlyRetry
-from ropewalk.events.webhooks.filters import EventFilter
+from ropewalk.events.webhooks.filters import EventFilter, origin_of
 from ropewalk.events.webhooks.findings import endpoint_findings, stopped_endpoint, unfollowed_feed
 from ropewalk.events.webhooks.limits import (
     JITTER_PERCENT,
@@ -83,6 +83,7 @@ from ropewalk.runtime.service.event_feeds import (
     read_ends,
     wait_for_predecessors,
 )
+from ropewalk.runtime.service.extensions import IS_APP
 from ropewalk.runtime.service.handles import ServiceHandle
 from ropewalk.runtime.service.service import Service
 
@@ -93,6 +94,9 @@ _LAST_RECORD_S: Final = 2.0
 
 _CLOCK_S: Final = 10.0
 """How often the clock is read while a message waits. A clock set backwards delays it by at most this."""
+
+_SEEDED_IDS: Final = ("seeded_ids",)
+"""The mark with the time after which events have seeded ids. Release 0.10.0 may have sent earlier ones without."""
 
 _NANOSECONDS: Final = 1_000_000_000
 _REPLIES: Final = msgspec.msgpack.Decoder(Reply)
@@ -117,6 +121,7 @@ async def deliver(
 
     Events of `internal` kinds go only to endpoints that name their kind.
     """
+    seeded_after_ns = await _seeded_after_ns(followed, own, outside.clock_ns())
     sender = outside.sender()
     clock_ns = guarded(outside.clock_ns, shared=getattr(own.partitions[0], "clock_ns", None))
     clock = SteadyClock(clock_ns, now_s=asyncio.get_running_loop().time)
@@ -153,7 +158,15 @@ async def deliver(
             return
         opened = State(endpoint, state.progress)
         await Deliveries(
-            opened, followed, own, outside=outside, sender=sender, internal=internal, clock=clock, recorded=moved.set
+            opened,
+            followed,
+            own,
+            outside=outside,
+            sender=sender,
+            internal=internal,
+            clock=clock,
+            seeded_after_ns=seeded_after_ns,
+            recorded=moved.set,
         ).run()
 
     try:
@@ -162,6 +175,16 @@ async def deliver(
             await _keep_up(own, clock, lambda state: tasks.create_task(run(state)), note_change)
     finally:
         await sender.close()
+
+
+async def _seeded_after_ns(followed: ServiceHandle, own: ServiceHandle, now_ns: int) -> int:
+    """Return the mark `_SEEDED_IDS`, which an app's first start stores."""
+    if isinstance(service := getattr(followed, "service", None), Service) and not IS_APP.of(service):
+        return 0
+    positions = await read_positions(own.partitions[0])
+    if _SEEDED_IDS not in positions.marks:
+        await store_marks(own.partitions[0], positions, {_SEEDED_IDS: now_ns if await states_of(own) else 1})
+    return positions.marks[_SEEDED_IDS]
 
 
 async def _stay_stopped(followed: ServiceHandle, endpoint: str, reason: str, action: str) -> None:
@@ -255,9 +278,10 @@ class Deliveries:
         sender: Sender,
         internal: Set[str],
         clock: SteadyClock,
+        seeded_after_ns: int,
         recorded: Callable[[], None] = lambda: None,
     ) -> None:
-        self._recorded = recorded
+        self._recorded, self._seeded_after_ns = recorded, seeded_after_ns
         self._endpoint = state.endpoint
         self._keys = [secret_key(secret) for secret in state.endpoint.secrets]
         self._followed = followed
@@ -411,7 +435,8 @@ class Deliveries:
             window.pass_over(numbered.number)
             self._changed.set()
             return
-        event, origin = numbered.event, Origin(log_name, numbered.number, numbered.time_ns)
+        event = numbered.event
+        origin = origin_of(log_name, numbered, is_seeded=numbered.time_ns > self._seeded_after_ns)
         window.take(numbered.number)
         self._new += 1
         if self._endpoint.is_plain:

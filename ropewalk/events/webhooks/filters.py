@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Mapping, Set
 
 from ropewalk.core.event_feed import NumberedEvent
-from ropewalk.events.cloudevents import Origin
+from ropewalk.events.cloudevents import Origin, seeded_id
 from ropewalk.events.webhooks.messages import State
 from ropewalk.runtime.service.handles import ServiceHandle
 
@@ -32,7 +32,15 @@ class EventFilter:
             return False
         if not self._failed:
             return True
-        return Origin(log_name, numbered.number, numbered.time_ns).event_id not in self._failed
+        return self._failed.isdisjoint(
+            origin_of(log_name, numbered, is_seeded=each).event_id for each in (False, True)
+        )
+
+
+def origin_of(log_name: str, numbered: NumberedEvent, *, is_seeded: bool) -> Origin:
+    """Return an event's origin. With `is_seeded`, it has the id that a restore repeats, if there is one."""
+    id_ = seeded_id(log_name.rpartition("/")[0], numbered.event) if is_seeded else ""
+    return Origin(log_name, numbered.number, numbered.time_ns, id_)
 
 
 async def count_behind(followed: ServiceHandle, state: State, after: Mapping[str, int], internal: Set[str]) -> int:

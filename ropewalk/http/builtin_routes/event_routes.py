@@ -103,17 +103,26 @@ class CursorCommitted(msgspec.Struct, frozen=True):
     reader: str
 
 
+class FeedRestore(msgspec.Struct, frozen=True):
+    """A restore at `time_ns`. The numbers after `last` may have had other events before it."""
+
+    time_ns: int
+    last: int
+
+
 class FeedState(msgspec.Struct, frozen=True):
     """The range of events that a partition retains, `oldest` to `last`. Empty if `oldest` is larger.
 
     Once a split has moved keys here, `follows` has an event number for each partition that had them before. To keep
-    the order of a key's events, process those partitions up to these numbers first.
+    the order of a key's events, process those partitions up to these numbers first. Data that was restored lists its
+    `restores`.
     """
 
     partition: int
     oldest: int
     last: int
     follows: Mapping[int, int] | msgspec.UnsetType = msgspec.UNSET
+    restores: Sequence[FeedRestore] | msgspec.UnsetType = msgspec.UNSET
 
 
 class Feeds(msgspec.Struct, frozen=True):
@@ -200,7 +209,13 @@ async def _feeds(node: ServiceHandle, asked: GetFeeds, _: CallOptions) -> Feeds:
     )
     pages = await read_ends(service) if is_horizon else [*(await read_feeds(service)).values()]
     states = [
-        FeedState(number, page.oldest, page.last, await predecessors_of(service, page, pages) or msgspec.UNSET)
+        FeedState(
+            number,
+            page.oldest,
+            page.last,
+            await predecessors_of(service, page, pages) or msgspec.UNSET,
+            [FeedRestore(each.restored_ns, each.last_event) for each in page.restores] or msgspec.UNSET,
+        )
         for number, page in enumerate(pages)
     ]
     if not asked.describe:

@@ -81,6 +81,32 @@ async def plan_recovery(
     return recovery
 
 
+async def later_keys(store: ArchiveStore, time_ns: int) -> list[bytes]:
+    """Return the last `Head.keys` of each timeline that goes on after a time, oldest first."""
+    extents = [extent for each in await store.timelines() if (extent := await _extent_of(each))]
+    later = sorted((each for each in extents if each.until_ns > time_ns), key=lambda each: each.until_ns)
+    return [keys for each in later if (keys := await _last_keys(each, time_ns))]
+
+
+async def _last_keys(extent: _Extent, time_ns: int) -> bytes:
+    """Return a timeline's last keys if they may have changed after a time. Damaged objects are passed over."""
+    timeline, last = extent.timeline, extent.last
+    for base in [*reversed(extent.bases), None]:
+        numbers = range(last, -1 if base is None else base.step - 1, -1)
+        async with timeline.intact_steps(numbers) as steps:
+            async for step in steps:
+                if step is not None and step.head.time_ns <= time_ns:
+                    return b""
+                if step is not None and step.head.keys:
+                    return step.head.keys
+        if base is not None:
+            last = base.step - 1
+            with suppress(Damaged):
+                if keys := (await timeline.base(base)).head.keys:
+                    return keys
+    return b""
+
+
 async def _extent_of(timeline: Timeline) -> _Extent | None:
     bases, last = await timeline.bases(), await timeline.last_step()
     if last is None and not bases:

@@ -8,7 +8,7 @@ import asyncio
 import re
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Iterable, Mapping, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from functools import partial
 from itertools import islice
 from typing import Any, Final, Self, TypeVar
@@ -167,6 +167,16 @@ class Timeline:
     def steps(self, first: int, last: int) -> "aclosing[AsyncGenerator[Step, None]]":
         """Return a context manager that reads the steps from `first` to `last` in order."""
         return aclosing(_read_ahead(self.step, range(first, last + 1), _STEPS_AHEAD))
+
+    def intact_steps(self, numbers: Iterable[int]) -> "aclosing[AsyncGenerator[Step | None, None]]":
+        """Return a context manager that reads some steps, with None for each that is missing or damaged."""
+
+        async def read(number: int) -> Step | None:
+            with suppress(Damaged):
+                return await self.step(number)
+            return None
+
+        return aclosing(_read_ahead(read, numbers, _STEPS_AHEAD))
 
     async def payloads(self, run: Run) -> Sequence[bytes]:
         """Return the records of a run."""

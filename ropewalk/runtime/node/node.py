@@ -59,6 +59,7 @@ from ropewalk.runtime.replicas.older_partitions import (
 )
 from ropewalk.runtime.replicas.partition_count import as_stored
 from ropewalk.runtime.replicas.replica_set import ReplicaSet
+from ropewalk.runtime.replicas.restore_records import note_resumption
 from ropewalk.runtime.replicas.stored_companions import stored_companions, with_stored_companions
 from ropewalk.runtime.replicas.topology import TopologyView
 from ropewalk.runtime.replicas.worker import Stage, Worker
@@ -457,6 +458,8 @@ class _Process:
         if self.cluster.hold.is_held:
             yield self.cluster.hold.follow()
             yield from (held(node) for node in self.nodes.values() if (held := HELD_TASK.of(node.service)))
+        if any(each.partition.restores for each in self.replicas.local.values()):
+            yield self._note_resumption()
         for node in self.nodes.values():
             for follower in node.service.followers:
                 yield _follow(node, follower, self.closing, is_shared=self._switchboard is not None)
@@ -464,6 +467,12 @@ class _Process:
                 yield _supervise(node, partial(task, node), self.closing, is_shared=self._switchboard is not None)
             if (own_task := PROCESS_TASK.of(node.service)) is not None:
                 yield _supervise(node, partial(own_task, node), self.closing, is_shared=False)
+
+    async def _note_resumption(self) -> None:
+        # A drill is never resumed, and its deadlines must pass.
+        if not self.cluster.hold.is_copy:
+            await self.cluster.hold.released.wait()
+        await note_resumption([*self.replicas.local.values()])
 
     def workers(self) -> Iterator[Coroutine[object, object, None]]:
         """Yield the supervised tasks that companions run on every node."""

@@ -22,7 +22,7 @@ from ropewalk.core.callers import Caller
 from ropewalk.core.chain import Position
 from ropewalk.core.event_feed import NumberedEvent
 from ropewalk.core.limits import DEADLINE_DEFAULT_S, EVENTS_READ_MAX, KEYS_PAGE_DEFAULT
-from ropewalk.core.machine import NO_ID, Request
+from ropewalk.core.machine import NO_ID, Request, Restore
 from ropewalk.core.mailbox import Delivery
 from ropewalk.core.partitioning import Topology
 from ropewalk.core.vector_clock import VectorClock
@@ -114,7 +114,8 @@ class FeedPage(msgspec.Struct, frozen=True):
 
     `traces` are the events' trace contexts, by event number. A follower may lack the events of the last `age_s`
     seconds. `time_ns` is the time of its newest record. `leader` identifies the leading process, and changes with
-    each restart. A service that can be split while it runs has a `topology`.
+    each restart. A service that can be split while it runs has a `topology`. `restores` are those that the data has
+    been through.
     """
 
     events: Sequence[NumberedEvent]
@@ -125,6 +126,7 @@ class FeedPage(msgspec.Struct, frozen=True):
     time_ns: int = 0
     leader: bytes = b""
     topology: Topology | None = None
+    restores: Sequence[Restore] = ()
 
 
 class EventWatch(Protocol):

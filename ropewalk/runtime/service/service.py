@@ -141,6 +141,7 @@ class Service(msgspec.Struct, frozen=True):
         exact: bool = False,
         group: Callable[[V], str | None] | None = None,
         rewound: Callable[[V, int], V] | None = None,
+        holds_timers_from: int | None = None,
         needs: Permission | Mapping[type, Permission] | None = None,
     ) -> "Service":
         """Create a service from a pure `apply` function: see `ropewalk.core.keyed`.
@@ -162,6 +163,7 @@ class Service(msgspec.Struct, frozen=True):
           a full scan.
         - `rewound(value, by_ns)` moves a value's deadlines earlier, for `ropewalk rewind`. It is replayed like
           `apply`.
+        - `holds_timers_from` is the first `version` whose timers wait until restored data is resumed.
         - `needs` sets permissions under access control: `{Reset: "operate"}`, or one for all generated routes.
 
         Raises Rejected if there are several partitions and no `key`, a function is async, or a type can't be stored.
@@ -174,6 +176,8 @@ class Service(msgspec.Struct, frozen=True):
         check_functions(name, failed=failed, shown=shown, vet=vet, group=group, rewound=rewound)
         check_types(name, commands=commands, value=value, reply=reply, queries=queries, messages=messages)
         check_whole("version", version, least=0, most=VERSION_MAX)
+        if holds_timers_from is not None:
+            check_whole("holds_timers_from", holds_timers_from, least=0, most=version)
         if cached and not (on_disk and exact):
             raise Rejected(f"{name} has `cached`, which needs `on_disk` and `exact`.")
         if settings and not isinstance(settings, bytes):
@@ -191,6 +195,7 @@ class Service(msgspec.Struct, frozen=True):
                 others["group"] = group
                 others["rewound"] = rewound
                 others["cached"] = cached
+                others["holds_timers_from"] = holds_timers_from
             return kind(
                 name,
                 commands=commands,

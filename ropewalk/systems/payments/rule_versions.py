@@ -174,3 +174,6 @@ CARDS_MAY_NAME_THEIR_ACCOUNT: Final = 14
 
 DUPLICATES_MATCH_BY_FIELD_4: Final = 14
 """From this version, a card message repeats an approved one if field 4 is equal, whatever their fees and rates."""
+
+DEADLINES_WAIT_FOR_RESUME: Final = 14
+"""From this version, no pending transfer or card hold expires in restored data until that is resumed."""

@@ -19,6 +19,7 @@ from ropewalk.cli import (
     Group,
     NotDone,
     WrongService,
+    as_time_ns,
     json_with,
     open_command_client,
     print_json,
@@ -28,6 +29,7 @@ from ropewalk.cli import (
 from ropewalk.systems.clinical.cli.options import asked_by, bundles, patient_id, terms, text_in
 from ropewalk.systems.clinical.limits import PAGE_MAX
 from ropewalk.systems.clinical.machine.audit_trail import NDJSON, verified
+from ropewalk.systems.clinical.machine.versions import instant
 from ropewalk.systems.clinical.site.audit_coverage import KnownTrail, lost_here
 
 _EVENTS: Final = {"time": "time", "site": "site", "who": "who", "why": "why", "did": "did", "outcome": "outcome"}
@@ -50,12 +52,28 @@ def audit() -> None:
     metavar="URL",
     help="Also ask a lost site's restored copy, which runs without peers. Repeat it for several.",
 )
+@click.option(
+    "--since",
+    "since_ns",
+    metavar="TIME",
+    callback=as_time_ns,
+    help="Show only the events from this time on, as in 2027-01-05T14:04:00Z.",
+)
 @asked_by
-def who_(*, patient: str, who: str, why: str, url: str, as_json: bool, restored: Sequence[str] = ()) -> None:
+def who_(
+    *,
+    patient: str,
+    who: str,
+    why: str,
+    url: str,
+    as_json: bool,
+    restored: Sequence[str] = (),
+    since_ns: int | None = None,
+) -> None:
     """Show who has seen or changed a patient's record, at all sites.
 
     PATIENT is an id, or Patient/ID. Exits with 75 if a site did not answer, and else with 1 if a site has lost an
-    earlier trail.
+    earlier trail, or if a restore has lost a part of the report's period.
     """
     about = f"Patient/{patient}"
     headers = terms(who, why)
@@ -76,17 +94,21 @@ def who_(*, patient: str, who: str, why: str, url: str, as_json: bool, restored:
             silent[site] = error.message
     for site, why_not in silent.items():
         say(f"{site} did not answer: {why_not}", err=True)
-    found.sort(key=lambda each: each["time"])
+    since = "" if since_ns is None else instant(since_ns // 10**6)
+    found = sorted((each for each in found if each["time"] >= since), key=lambda each: each["time"])
     print_rows(_EVENTS, found, as_json=as_json)
-    missing = _missing(trails, {site for site, _ in sites})
+    missing = _missing([each for each in trails if not each.until], {site for site, _ in sites})
     for each in missing:
         say(
             f"{each.warning} If it was lost, restore the site's archive without peers, and add --restored URL.",
             err=True,
         )
+    gaps = [each for each in dict.fromkeys(trails) if each.until and each.until >= since]
+    for each in gaps:
+        say(each.warning, err=True)
     if silent:
         sys.exit(TRY_AGAIN)
-    sys.exit(1 if missing else 0)
+    sys.exit(1 if missing or gaps else 0)
 
 
 @audit.command()

@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from ropewalk.core import encode_value
+from ropewalk.core import Restore, encode_value
 from ropewalk.storage import seal_of
 from ropewalk.systems.clinical.machine.messages import Asked
 from ropewalk.systems.clinical.machine.versions import instant
@@ -30,6 +30,8 @@ _REFUSED: Final = 400
 _SEAL: Final = b',"extension":[{"url":"urn:ropewalk:seal","valueString":"'
 _SEAL_END: Final = b'"}]}'
 _TYPE: Final = '"type":{"system":"http://terminology.hl7.org/CodeSystem/audit-event-type","code":"rest"}'
+_GAP_TYPE: Final = '"type":{"system":"http://dicom.nema.org/resources/ontology/DCM","code":"110113"}'
+"""DICOM's code for a security alert."""
 _PURPOSE: Final = "http://terminology.hl7.org/CodeSystem/v3-ActReason"
 _PATIENT, _QUERY = (
     f'"role":{{"system":"http://terminology.hl7.org/CodeSystem/object-role","code":"{code}"}}' for code in (1, 24)
@@ -82,6 +84,18 @@ def line_of(audited: Audited, *, site: str, number: int, time_ms: int) -> Line:
         f'"agent":[{{"who":{who},"requestor":true}}],"source":{{"observer":{{"display":"{site}"}}}}'
         + (f',"entity":[{",".join(entities)}]' if entities else "")
         + "}"
+    )
+
+
+def line_of_gap(restore: Restore, *, site: str, number: int, time_ms: int) -> Line:
+    """Build the event that says which period of the trail a restore has lost."""
+    start, end = instant(restore.moment_ns // 10**6), instant(restore.resumed_ns // 10**6)
+    return Line(
+        f'{{"resourceType":"AuditEvent","id":"{event_id(site, number)}",{_GAP_TYPE},"action":"E",'
+        f'"period":{{"start":"{start}","end":"{end}"}},"recorded":"{instant(time_ms)}","outcome":"8",'
+        '"outcomeDesc":"The data was restored. The events of this period are missing.",'
+        f'"agent":[{{"who":{{"display":"ropewalk restore"}},"requestor":false}}],'
+        f'"source":{{"observer":{{"display":"{site}"}}}}}}'
     )
 
 

@@ -25,7 +25,15 @@ from ropewalk.replication.sites import SiteMachine, site_of
 from ropewalk.storage import Journal, MemorySegmentStore, SegmentStore, chunked_items
 from ropewalk.systems.clinical.machine import attribution, consent_index, homes, identities, messages
 from ropewalk.systems.clinical.machine.attribution import Attribution, links_in
-from ropewalk.systems.clinical.machine.audit_trail import ASK_TRAIL, TRAIL_KEY, Audited, Line, Trail, line_of
+from ropewalk.systems.clinical.machine.audit_trail import (
+    ASK_TRAIL,
+    TRAIL_KEY,
+    Audited,
+    Line,
+    Trail,
+    line_of,
+    line_of_gap,
+)
 from ropewalk.systems.clinical.machine.chunks import upload_key
 from ropewalk.systems.clinical.machine.consents import CORRECT, UNNAMED, Access, site_actor
 from ropewalk.systems.clinical.machine.consents import EMERGENCY as EMERGENCY
@@ -44,7 +52,7 @@ from ropewalk.systems.clinical.machine.versions import (
     version_id,
 )
 
-VERSION: Final = 6
+VERSION: Final = 7
 """The version of the machine's rules.
 
 Version 1 enforced only the denials that name an actor. Up to version 2, an unchanged write made a new version, equal
@@ -52,6 +60,7 @@ concurrent versions were a conflict, records had no home site, only local refere
 caller was unnamed. In version 3, an unchanged write made no version even if its caller was denied the record.
 Up to version 4, consents ignored the links in `identities`, and chunks had no time. Up to version 5, they ignored
 `Patient.link` and the site of a request, and audit events named only the patients of local references.
+Up to version 6, the audit trail said nothing of a restore.
 """
 
 ASK_DENYING: Final = b"\xc1denying:"
@@ -605,6 +614,10 @@ class ClinicalMachine(SiteMachine, ReportingMachine):
         """Apply a record, and add its requests to the audit trail."""
         self._time_ms = batch.time_ns // _MS
         self._has_consents = None
+        for restore in batch.resumed if batch.version > 6 else ():
+            self.trail.add(
+                line_of_gap(restore, site=self._site_name, number=len(self.trail) + 1, time_ms=self._time_ms)
+            )
         return super().apply(batch)
 
     def read(self, query: bytes) -> bytes:

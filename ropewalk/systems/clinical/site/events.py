@@ -50,9 +50,18 @@ async def lines_of(service: ServiceHandle, start: int, limit: int) -> Trail:
 
 
 async def known_trails(service: ServiceHandle) -> list[KnownTrail]:
-    """Return the audit trails that this site knows of: one for each incarnation of each site."""
+    """Return the audit trails that this site knows of: one for each incarnation of each site.
+
+    The periods that restores have lost follow them.
+    """
     incarnations = await read_incarnations(service.partitions[0])
-    return [KnownTrail(each.site, instant(each.since_ms), each.is_own) for each in incarnations]
+    trails = [KnownTrail(each.site, instant(each.since_ms), each.is_own) for each in incarnations]
+    page = await service.partitions[0].read_events(None)
+    for site in {each.site for each in incarnations if each.is_own} or [service.name]:
+        for restore in page.restores:
+            until_ns = restore.resumed_ns or max(restore.restored_ns, page.time_ns)
+            trails.append(KnownTrail(site, instant(restore.moment_ns // 10**6), until=instant(until_ns // 10**6)))
+    return trails
 
 
 def patients_in(event: bytes) -> tuple[str, ...]:

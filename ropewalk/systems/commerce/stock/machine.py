@@ -22,7 +22,7 @@ from typing import Final, cast
 import msgspec
 
 from ropewalk import Applied, At, Entry, Publish, Replied
-from ropewalk.core import Effect, PartitionId, Refused, items_with_prefix
+from ropewalk.core import Effect, PartitionId, Refused, deadline_time_ns, items_with_prefix
 from ropewalk.errors import invariant
 from ropewalk.systems.commerce.stock import messages
 from ropewalk.systems.commerce.stock.bulk import bad_quantity, count_all, deliver, new_item, rename_all, supply_all
@@ -95,9 +95,9 @@ def _apply(state: Values, entry: Entry[messages.Command | messages.Message], pla
         case messages.Reserve():
             return _reserve(state, command, entry, place)
         case messages.Claim(id_):
-            return _end(state, id_, State.CLAIMED, entry.time_ns, place)
+            return _end(state, id_, State.CLAIMED, _deadline_time_ns(entry), place)
         case messages.Release(id_):
-            return _end(state, id_, State.RELEASED, entry.time_ns, place)
+            return _end(state, id_, State.RELEASED, _deadline_time_ns(entry), place)
         case messages.Wake(id_):
             return _wake(state, id_, entry.time_ns, place, entry.version)
         case messages.Forget(id_):
@@ -222,6 +222,10 @@ def _with(state: Values, line: Line) -> Item | Refused:
             return _renamed(line.sku, item)
         return Refused("out_of_stock", f"Of {line.sku!r}, {line.quantity} were asked for and {left} are available.")
     return changed(item, line.quantity, _HOLD)
+
+
+def _deadline_time_ns(entry: Entry[messages.Command | messages.Message]) -> int:
+    return deadline_time_ns(entry.restores if entry.version >= messages.WAITS_FOR_RESUME else (), entry.time_ns)
 
 
 def _end(state: Values, id_: str, wanted: State, now_ns: int, place: PartitionId) -> Applied[Value]:

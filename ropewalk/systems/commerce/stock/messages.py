@@ -55,11 +55,11 @@ class Policy(StrEnum):
     UNTRACKED = "untracked"
 
 
-RULES: Final = 5
+RULES: Final = 6
 """The machine's version.
 
 Version 2 has policies, renames and stocktakes, 3 has `NoteOwed`, and 4 keeps sales. Version 5 keeps the times of
-movements, and publishes `AVAILABILITY`.
+movements, and publishes `AVAILABILITY`. From version 6, restored reservations don't expire while they are held.
 """
 
 AVAILABILITY: Final = "availability"
@@ -68,6 +68,7 @@ AVAILABILITY: Final = "availability"
 HAS_POLICIES: Final = 2
 KEEPS_SALES: Final = 4
 HAS_HISTORY: Final = 5
+WAITS_FOR_RESUME: Final = 6
 
 TTL_DEFAULT_S: Final = 600
 

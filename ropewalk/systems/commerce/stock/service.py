@@ -12,7 +12,7 @@ from ropewalk import Service
 from ropewalk.core import Machine, PartitionId
 from ropewalk.storage import SegmentStore
 from ropewalk.systems.commerce.stock.machine import answer, apply, check
-from ropewalk.systems.commerce.stock.messages import RULES, Answer, Command, Message, Query
+from ropewalk.systems.commerce.stock.messages import RULES, WAITS_FOR_RESUME, Answer, Command, Message, Query
 from ropewalk.systems.commerce.stock.state import Value, name_in
 
 NAME: Final = "stock"
@@ -44,6 +44,7 @@ def _at(place: PartitionId) -> Service:
         key=_name,
         partitions=place.partitions,
         version=RULES,
+        holds_timers_from=WAITS_FOR_RESUME,
         exact=True,
         on_disk=True,
         cached=True,

@@ -142,6 +142,11 @@ class Cards(Part):
                 return open_programme(state, command, time_ns=time_ns)
             case card_commands.IssueCards():
                 return issue_cards(state, command)
+            case card_commands.StoreSealedKey():
+                if state.key_check not in (b"", command.key_check):
+                    return OTHER_KEY
+                is_repeated, state.sealed_key = state.sealed_key == command.sealed, command.sealed
+                return CardsDone(repeated=is_repeated)
             case card_commands.BlockCard():
                 return block_card(state, command)
             case card_commands.ChangeCard():
@@ -363,6 +368,8 @@ def answer_query(state: State, query: commands.AnyQuery) -> Sequence[object]:
             return list(state.stand_ins.views(query))
         case commands.ListKeyFingerprints():
             return [state.key_check] if state.key_check else []
+        case commands.GetSealedKey():
+            return state.sealed_key
         case commands.GetMerchants(keys=keys):
             return merchants_of(state, [int.from_bytes(key, "big") for key in keys])
 

@@ -68,6 +68,13 @@ class IssueCards(Command, frozen=True):
     key_check: bytes
 
 
+class StoreSealedKey(Command, frozen=True):
+    """Store the card key with the fingerprint `key_check`, sealed with `data.key`, unless cards have another key."""
+
+    sealed: str
+    key_check: bytes
+
+
 class BlockCard(Command, frozen=True):
     """Set a card's state: active, blocked, lost or stolen."""
 
@@ -194,7 +201,7 @@ class StandIn(Command, frozen=True):
     day_limit_minor: int
 
 
-AnyCommand: TypeAlias = OpenProgramme | IssueCards | BlockCard | ChangeCard | Movement | StandIn
+AnyCommand: TypeAlias = OpenProgramme | IssueCards | StoreSealedKey | BlockCard | ChangeCard | Movement | StandIn
 
 
 class Reply(msgspec.Struct, frozen=True, tag=True, tag_field="reply"):
@@ -289,8 +296,19 @@ class ListKeyFingerprints(Query, frozen=True):
     """List the `key_check` of the card keys that this partition's cards were issued with."""
 
 
+class GetSealedKey(Query, frozen=True):
+    """Get the sealed card key that this partition stores, or an empty text."""
+
+
 AnyQuery: TypeAlias = (
-    ListProgrammes | ListCards | FindCard | ListStandIns | ListStandInsOf | GetMerchants | ListKeyFingerprints
+    ListProgrammes
+    | ListCards
+    | FindCard
+    | ListStandIns
+    | ListStandInsOf
+    | GetMerchants
+    | ListKeyFingerprints
+    | GetSealedKey
 )
 
 

@@ -16,6 +16,7 @@ from collections.abc import Sequence
 from itertools import compress
 from typing import NamedTuple
 
+from ropewalk.core import deadline_time_ns
 from ropewalk.systems.payments.cards import postings
 from ropewalk.systems.payments.cards.limits import INCREMENTS_MAX
 from ropewalk.systems.payments.cards.postings import SECOND_NS, Code, Entry, Made, Purpose, transfer_id
@@ -101,7 +102,7 @@ def _hold(ledger: Ledger, key: int, *, time_ns: int) -> Hold:
     state = ledger.states_of(ids_of([current.id]))[0]
     ended: Reason | None = Reason.TOO_LATE
     # Transfers get later timestamps than their record, so a hold counts as expired in its last second.
-    if state == PENDING and time_ns + SECOND_NS < _expires_ns(current):
+    if state == PENDING and deadline_time_ns(ledger.restores, time_ns) + SECOND_NS < _expires_ns(current):
         ended = None
     elif state in (POSTED, VOIDED):
         ended = Reason.ALREADY_COMPLETED if state == POSTED else Reason.ALREADY_REVERSED

@@ -4,6 +4,9 @@ A shard records a key's fingerprint with its first card, and issues none with an
 a shard's cards, or none. A node with another key is refused at its start. If the first card is issued after that,
 the node needs attention, and issues no cards.
 
+Under access control, the shards store the key sealed with `data.key`. So backups and archives have it, and a node
+without the file takes it from there.
+
 Checked by: tests/systems/payments/cards/test_key_watch.py
 """
 
@@ -12,13 +15,22 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, suppress
 from typing import Final, NoReturn
 
-from ropewalk.core import Finding, decode_value
+from ropewalk.access import access_of, seal, unseal
+from ropewalk.core import NO_ID, Finding, Request, decode_value
 from ropewalk.errors import NotAccepted, Rejected, RopewalkError
 from ropewalk.host import open_tasks
-from ropewalk.runtime import Node, ServiceHandle, ask_each
+from ropewalk.runtime import Node, PartitionHandle, ServiceHandle, ask_each
 from ropewalk.storage import ANY_STALENESS, STRONG
-from ropewalk.systems.payments.cards.commands import ListKeyFingerprints, encode_query
+from ropewalk.systems.payments.cards.commands import (
+    GetSealedKey,
+    ListKeyFingerprints,
+    StoreSealedKey,
+    encode_command,
+    encode_query,
+)
 from ropewalk.systems.payments.cards.tokens import CardKey, CardKeyFile
+
+_PURPOSE: Final = "card key"
 
 _POLL_S: Final = 2.0
 """How often to ask a shard without cards, since another node may issue the first."""
@@ -31,7 +43,7 @@ _CREATION_S: Final = 60.0
 
 
 async def admit_key(service: ServiceHandle, key: CardKeyFile) -> None:
-    """Create a missing key if no shard has cards. Raises Rejected if the cards were issued with another key."""
+    """Restore a missing key, or create it if no shard has cards. Raises Rejected if the cards have another key."""
     shards = await _fingerprints(service, deadline_s=_ANSWER_S if key.is_open else _CREATION_S)
     recorded = [each for shard in shards for each in shard or ()]
     advice = "Copy the key file of the node that issued them, and name it with --cards-key FILE."
@@ -41,6 +53,8 @@ async def admit_key(service: ServiceHandle, key: CardKeyFile) -> None:
                 f"The card key in {key.path} is not the one that the stored cards were issued with. Its fingerprint "
                 f"is {key.check.hex()}, and theirs {recorded[0].hex()}. {advice}"
             )
+    elif (restored := await _stored_key(service, recorded)) is not None:
+        key.open(restored)
     elif recorded:
         raise Rejected(f"There is no card key in {key.path.absolute()}, but the data has cards. {advice}")
     elif None in shards:
@@ -50,6 +64,26 @@ async def admit_key(service: ServiceHandle, key: CardKeyFile) -> None:
         )
     else:
         key.open()
+
+
+async def _stored_key(service: ServiceHandle, recorded: list[bytes]) -> CardKey | None:
+    """Return the sealed key that has one of the `recorded` fingerprints, if this node can open it."""
+    for shard in service.partitions if recorded and access_of(service) else ():
+        with suppress(RopewalkError):
+            read = await shard.read(encode_query(GetSealedKey()), level=STRONG, deadline_s=_ANSWER_S)
+            if sealed := decode_value(read.answer, str):
+                key = CardKey(bytes.fromhex(unseal(service, sealed, purpose=_PURPOSE)))
+                if key.check in recorded:
+                    return key
+    return None
+
+
+async def _store_key(service: ServiceHandle, shard: PartitionHandle, key: CardKey) -> None:
+    """Store the sealed key in a shard that lacks it. Held data, and a node of an earlier release, refuse that."""
+    sealed = seal(service, key.hex(), purpose=_PURPOSE)
+    read = await shard.read(encode_query(GetSealedKey()), level=ANY_STALENESS)
+    if decode_value(read.answer, str) != sealed:
+        await shard.submit([Request(NO_ID, encode_command(StoreSealedKey(sealed, key.check)))], deadline_s=_ANSWER_S)
 
 
 async def is_other_key(service: ServiceHandle, key: CardKey) -> bool:
@@ -94,19 +128,25 @@ async def watching_key(service: ServiceHandle, key: CardKey) -> AsyncIterator[No
 
     with service.cluster.attention.watching(findings):
         async with open_tasks() as tasks:
-            polling = tasks.create_task(_poll(service, recorded))
+            polling = tasks.create_task(_poll(service, key, recorded))
             yield
             polling.cancel()
 
 
-async def _poll(service: ServiceHandle, recorded: dict[str, list[bytes]]) -> NoReturn:
-    query = encode_query(ListKeyFingerprints())
+async def _poll(service: ServiceHandle, key: CardKey, recorded: dict[str, list[bytes]]) -> NoReturn:
+    query, settled, offered = encode_query(ListKeyFingerprints()), set[str](), set[str]()
     while True:
         for shard in service.partitions:
-            if recorded.get(shard.log_name):
+            if (log := shard.log_name) in settled:
                 continue
             # The shard may be down.
             with suppress(RopewalkError):
                 read = await shard.read(query, level=ANY_STALENESS)
-                recorded[shard.log_name] = decode_value(read.answer, list[bytes])
+                recorded[log] = decode_value(read.answer, list[bytes])
+                # Once before the first card, so that no backup has a card without its key.
+                if access_of(service) and (key.check in recorded[log] or not (recorded[log] or log in offered)):
+                    await _store_key(service, shard, key)
+                    offered.add(log)
+                if recorded[log]:
+                    settled.add(log)
         await asyncio.sleep(_POLL_S)

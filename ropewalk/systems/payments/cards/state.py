@@ -80,6 +80,7 @@ class State:
         self.former_expiries: dict[int, list[str]] = {}
         """The earlier expiries of each renewed card, by its `number`. A renewal drops those that have passed."""
         self.key_check = b""
+        self.sealed_key = ""
         self.stand_ins = StandIns()
 
     def programme_of(self, masked: str, token: bytes = b"") -> Programme | None:
@@ -97,6 +98,8 @@ class State:
             "key_check": self.key_check,
             "stand_ins": self.stand_ins.save(),
         }
+        if self.sealed_key:
+            parts["sealed_key"] = self.sealed_key.encode()
         if self.former_expiries:
             parts["former_expiries"] = encode_value(sorted(self.former_expiries.items()))
         return parts
@@ -109,6 +112,7 @@ class State:
         self.programmes = {programme.bin: programme for programme in programmes}
         self.cards = dict(msgspec.msgpack.decode(parts["cards"], type=list[tuple[bytes, Card]]))
         self.key_check = bytes(parts["key_check"])
+        self.sealed_key = bytes(parts.get("sealed_key", b"")).decode()
         self.stand_ins.load(parts["stand_ins"])
         self.former_expiries = {}
         if "former_expiries" in parts:

@@ -1,7 +1,7 @@
 """Card tokens: keyed hashes that replace card numbers in all stored data.
 
 There are only a billion card numbers per issuer prefix, so a plain hash could be reversed by brute force. The key is
-32 bytes in a file that only its owner can read, and appears in no log, snapshot or reply. Without it, no card is
+32 bytes in a file that only its owner can read, and is stored elsewhere only sealed. Without it, no card is
 recognised. Its fingerprint, `check`, distinguishes keys without revealing them.
 
 Checked by: tests/systems/payments/cards/test_tokens.py
@@ -35,6 +35,10 @@ class CardKey:
         """Return the token of a card number: 16 bytes."""
         return hashlib.blake2b(card_number.encode(), key=self._key, digest_size=_TOKEN_BYTES).digest()
 
+    def hex(self) -> str:
+        """Return the key as its file has it."""
+        return self._key.hex()
+
     def __repr__(self) -> str:
         return f"CardKey({self.check.hex()})"
 
@@ -49,20 +53,20 @@ class CardKeyFile(CardKey):
         if os.path.lexists(path):
             self.open()
 
-    def open(self) -> None:
-        """Load the key, creating its file if missing. Raises Rejected if it is unreadable or invalid."""
-        super().__init__(open_key(self.path)._key)
+    def open(self, restored: CardKey | None = None) -> None:
+        """Load the key. A missing file gets the `restored` key, or a new one. Raises Rejected if it is unusable."""
+        super().__init__(open_key(self.path, restored)._key)
         self.is_open = True
 
     def __repr__(self) -> str:
         return f"CardKeyFile({self.path})"
 
 
-def open_key(path: Path) -> CardKey:
+def open_key(path: Path, restored: CardKey | None = None) -> CardKey:
     """Load the card key from a file, creating it if missing. Raises Rejected if unreadable or invalid."""
     try:
         if not path.exists():
-            _create(path)
+            _create(path, restored or new_key())
         text = path.read_text(encoding="ascii")
     except (OSError, UnicodeDecodeError) as error:
         raise Rejected(f"can't use the card key in {path} ({error}): name another file with --cards-key") from error
@@ -74,11 +78,11 @@ def open_key(path: Path) -> CardKey:
     return CardKey(bytes.fromhex(digits))
 
 
-def _create(path: Path) -> None:
-    """Write a new key, unless another process does so first. No process sees a part of the file."""
+def _create(path: Path, key: CardKey) -> None:
+    """Write a key, unless another process does so first. No process sees a part of the file."""
     make_folder(path.parent)
     with NamedTemporaryFile("w", dir=path.parent) as draft:
-        draft.write(f"{secrets.token_hex(_KEY_BYTES)}\n")
+        draft.write(f"{key.hex()}\n")
         draft.flush()
         # The log will hold tokens that are useless without this key.
         sync_path(Path(draft.name))

@@ -21,12 +21,13 @@ from ropewalk.systems.payments.routes.cards import card_operations
 
 
 class CardsPort(msgspec.Struct, frozen=True):
-    """The card port's address, key file and message specification."""
+    """The card port's address, key file and message specification. With access control, it `seals_key`."""
 
     host: str
     port: int
     key_path: str
     specification: str
+    seals_key: bool = False
 
 
 def with_cards(service: Service, opened: CardsPort) -> tuple[Service, Mapping[str, ExtraListener]]:
@@ -45,5 +46,5 @@ def with_cards(service: Service, opened: CardsPort) -> tuple[Service, Mapping[st
         async with serving_cards(payments, terms, host=opened.host, port=opened.port) as (host, port):
             yield f"{host}:{port}"
 
-    omitted = BACKUP_OMITS.to((f"the card key, {opened.key_path}",))
+    omitted = BACKUP_OMITS.to(() if opened.seals_key else (f"the card key, {opened.key_path}",))
     return extend(service, omitted, operations=card_operations(terms.key)), {"cards": listening}

@@ -103,7 +103,7 @@ def payments(
     if cards_port is None:
         run_services([service], place, as_json=as_json)
     else:
-        opened = CardsPort(place.host, cards_port, cards_key, cards_specification)
+        opened = CardsPort(place.host, cards_port, cards_key, cards_specification, bool(place.access))
         with_operations, beside = with_cards(service, opened)
         run_services([with_operations], place, as_json=as_json, beside=beside)
 

@@ -78,6 +78,7 @@ def create_all(
     undo: Undo,
     ends: NDArray[np.int64],
     first: Word,
+    expiry_max: Word,
     holds: bool,
     lenient: bool,
     results: Rows,
@@ -86,6 +87,7 @@ def create_all(
 
     `ends` holds the end index of each request's events, and `first` is the first event's timestamp. With `holds`, new
     pending transfers are held, and posts and voids resolve held ones. For `lenient`, see `duplicates`.
+    No transfer whose deadline is after `expiry_max` counts as expired.
     """
     request, begin = 0, 0
     chain, broken = -1, False
@@ -110,7 +112,7 @@ def create_all(
         if status == TransferStatus.CREATED:
             undone = index - chain if chain >= 0 else -1
             status, timestamp = _create(
-                event, plan[index], fetched, book, hot, watch, undo, undone, holds, lenient, timestamp
+                event, plan[index], fetched, book, hot, watch, undo, undone, holds, lenient, timestamp, expiry_max
             )
         results[index]["status"] = status
         results[index]["timestamp"] = timestamp
@@ -157,6 +159,7 @@ def _create(
     holds: bool,
     lenient: bool,
     now: Word,
+    expiry_max: Word,
 ) -> tuple[TransferStatus, Word]:
     """Validate and create a transfer. Return the result's status and timestamp.
 
@@ -182,7 +185,7 @@ def _create(
         return status, existing["timestamp"] if status == TransferStatus.EXISTS else now
     if event["flags"] & POST_OR_VOID != 0:
         return _resolve(
-            event, step, pending_entry, pending_value, fetched, book, hot, watch, undo, undone, holds, now
+            event, step, pending_entry, pending_value, fetched, book, hot, watch, undo, undone, holds, now, expiry_max
         )
     return _move(event, step, book, hot, watch, undo, undone, holds, now)
 
@@ -306,6 +309,7 @@ def _resolve(
     undone: Index,
     holds: bool,
     now: Word,
+    expiry_max: Word,
 ) -> tuple[TransferStatus, Word]:
     """Create a transfer that posts or voids a pending one."""
     status = refused_as_resolution(event)
@@ -317,7 +321,7 @@ def _resolve(
     low, high = resolved_amount(event, pending)
     status = refused_by_pending(event, pending, low, high)
     if status == TransferStatus.CREATED:
-        status = refused_by_state(pending, pending_value >> STATE_SHIFT, now)
+        status = refused_by_state(pending, pending_value >> STATE_SHIFT, min(now, expiry_max))
     timestamp = event["timestamp"] if event["flags"] & IMPORTED != 0 else now
     if status == TransferStatus.CREATED and event["flags"] & IMPORTED != 0 and _regresses(timestamp, book, hot):
         status = TransferStatus.IMPORTED_EVENT_TIMESTAMP_MUST_NOT_REGRESS

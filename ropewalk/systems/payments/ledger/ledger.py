@@ -18,11 +18,12 @@ Checked by: tests/systems/payments/ledger/test_properties.py, test_machine.py, t
 
 from collections.abc import Mapping, Sequence
 from itertools import groupby, pairwise
+from typing import Final
 
 import numpy as np
 from numpy.typing import NDArray
 
-from ropewalk.core import Saved, checksum, encode_value
+from ropewalk.core import Restore, Saved, checksum, deadline_time_ns, encode_value
 from ropewalk.errors import Rejected, invariant
 from ropewalk.storage import SegmentStore
 from ropewalk.systems.payments.ledger import queries
@@ -55,11 +56,14 @@ Slots = NDArray[np.int64]
 Ends = NDArray[np.int64] | None
 """The end index of each request in a combined batch. A linked chain never spans two requests."""
 
+_NEVER_NS: Final = 2**64 - 1
+
 
 class Ledger:
     """One partition's accounts and transfers.
 
     `lenient_repeats` is set while applying records that were written under older rules (`duplicates`).
+    While one of the `restores` is held, pending transfers expire only by its moment.
     """
 
     def __init__(
@@ -73,11 +77,13 @@ class Ledger:
         self._blob_checksums: dict[str, bytes] = {}
         self.last_timestamp = 0
         self.lenient_repeats = False
+        self.restores: Sequence[Restore] = ()
 
     @property
     def wakes_at_ns(self) -> int | None:
         """The time when the next pending transfer expires, or None."""
-        return self._expiries.wakes_at_ns
+        due_ns = self._expiries.wakes_at_ns
+        return due_ns if due_ns is None or deadline_time_ns(self.restores, due_ns) == due_ns else None
 
     def apply(self, commands: Sequence[bytes], *, time_ns: int) -> Sequence[bytes]:
         """Apply encoded commands (`commands`) and return each one's encoded results.
@@ -144,7 +150,8 @@ class Ledger:
         rows_before, entries_before = int(hot.counts[ROWS]), int(hot.counts[ENTRIES])
         create_all(
             events, plan, fetched, self._accounts.book, hot, watch, undo, _ends(events, ends),
-            np.uint64(first), instead is not None, self.lenient_repeats, results,
+            np.uint64(first), np.uint64(deadline_time_ns(self.restores, _NEVER_NS)), instead is not None,
+            self.lenient_repeats, results,
         )  # fmt: skip
         created = hot.rows[rows_before : int(hot.counts[ROWS])]
         self._expiries.add(created, first_row=int(hot.counts[FIRST_ROW]) + rows_before)
@@ -185,7 +192,7 @@ class Ledger:
 
         At most `count_max` are examined; `wakes_at_ns` shows whether more are due.
         """
-        numbers = self._expiries.due(time_ns, count_max=count_max)
+        numbers = self._expiries.due(deadline_time_ns(self.restores, time_ns), count_max=count_max)
         if numbers.size:
             events = read_only(self._transfers.take(numbers), TRANSFER)
             self._transfers.make_room(events.size)

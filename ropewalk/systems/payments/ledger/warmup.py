@@ -27,7 +27,7 @@ def warm_up_creating() -> None:
     create_all(
         read_only(np.zeros(0, TRANSFER), TRANSFER), np.empty(0, PLAN), np.empty(0, TRANSFER), Accounts().book,
         new_hot(1, first_row=0, last_timestamp=0), NOBODY, new_undo(0, guarded=False), np.zeros(1, "i8"),
-        np.uint64(1), False, False, np.zeros(0, layout.RESULT),
+        np.uint64(1), np.uint64(1), False, False, np.zeros(0, layout.RESULT),
     )  # fmt: skip
 
 

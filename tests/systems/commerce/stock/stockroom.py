@@ -7,7 +7,7 @@ import msgspec
 from ropewalk.core.chain import Position
 from ropewalk.core.codec import encode_value
 from ropewalk.core.keyed import KeyedMachine
-from ropewalk.core.machine import NO_ID, Batch, Request
+from ropewalk.core.machine import NO_ID, Batch, Request, Restore
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.storage.local.memory import MemorySegmentStore
 from ropewalk.systems.commerce.stock.messages import RULES, Answer, Query
@@ -23,6 +23,7 @@ class Stockroom:
         self.machine: Any = stock_of().machine(MemorySegmentStore(), PartitionId("stock"))
         assert isinstance(self.machine, KeyedMachine)
         self.version = RULES
+        self.restores: list[Restore] = []
         self.now_s = 0
         self.position = 0
 
@@ -30,7 +31,8 @@ class Stockroom:
         """Apply commands in one record; return the reply to the last one."""
         self.position += 1
         requests = [Request(NO_ID, encode_value(command)) for command in commands]
-        outcome = self.machine.apply(Batch(Position(self.position), self.now_s * S, requests, version=self.version))
+        batch = Batch(Position(self.position), self.now_s * S, requests, version=self.version, restores=self.restores)
+        outcome = self.machine.apply(batch)
         assert outcome.failures == []
         self.machine.check()
         return msgspec.msgpack.decode(outcome.replies[-1], type=Answer) if commands else None

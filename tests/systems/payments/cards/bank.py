@@ -5,7 +5,7 @@ from collections.abc import Sequence
 import numpy as np
 
 from ropewalk.core.chain import Position
-from ropewalk.core.machine import NO_ID, Batch, Message, Received, Request
+from ropewalk.core.machine import NO_ID, Batch, Message, Received, Request, Restore
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.storage.local.memory import MemorySegmentStore
 from ropewalk.systems.payments.banks.accounts import USD, Holder, account_id
@@ -50,6 +50,7 @@ class Bank:
         self.cards = self.machine.cards
         self.time_ns = NOON_NS
         self.version = self.machine.version
+        self.restores: Sequence[Restore] = ()
         self.sent: list[Message] = []
         self._position = 0
         self._accounts = 0
@@ -118,7 +119,9 @@ class Bank:
         """A record of the log, as the machine sees it; what it sends is kept."""
         self._position += 1
         requests = [Request(NO_ID, command) for command in commands]
-        batch = Batch(Position(self._position), self.time_ns, requests, messages, self.version)
+        batch = Batch(
+            Position(self._position), self.time_ns, requests, messages, self.version, restores=self.restores
+        )
         outcome = self.machine.apply(batch)
         self.sent += outcome.sent
         self.machine.check()

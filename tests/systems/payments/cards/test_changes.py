@@ -3,6 +3,10 @@
 import asyncio
 from datetime import UTC, datetime
 
+import pytest
+from msgspec.structs import replace
+
+from ropewalk.core import Restore
 from ropewalk.runtime import extend
 from ropewalk.systems.payments.cards.client import connected_cards
 from ropewalk.systems.payments.cards.commands import CardsDone, ChangeCard, OpenProgramme
@@ -12,7 +16,7 @@ from ropewalk.systems.payments.cards.server import Terms, serving_cards
 from ropewalk.systems.payments.cards.specification import load_specification
 from ropewalk.systems.payments.cards.tokens import card_number
 from ropewalk.systems.payments.routes.cards import card_operations
-from ropewalk.systems.payments.rule_versions import BINS_MAY_BE_LONG
+from ropewalk.systems.payments.rule_versions import BINS_MAY_BE_LONG, DEADLINES_WAIT_FOR_RESUME, RULES
 from ropewalk.systems.payments.service import payments_with
 from tests.runtime.served import client_of
 from tests.systems.payments.cards.bank import BIN, DAY_NS, KEY, Bank, number_of
@@ -155,3 +159,18 @@ def test_banks_that_share_six_digits_each_get_their_own_messages(shards: int) ->
                     assert (await shop.ask(fields))["39"] == code
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize(("version", "waits"), [(DEADLINES_WAIT_FOR_RESUME - 1, False), (RULES, True)])
+def test_the_holds_of_restored_data_expire_only_once_it_is_resumed(version: int, *, waits: bool) -> None:
+    bank, holds = issued(), [message("0100", cents=cents) for cents in (100, 50)]
+    bank.version = version
+    assert [answer(bank, each) for each in holds] == [Reason.APPROVED] * 2
+    original = naming({**holds[0], "7": "1125120000"})
+    bank.restores = [Restore(bank.time_ns + DAY_NS, bank.time_ns + 30 * DAY_NS)]
+    bank.time_ns += 30 * DAY_NS
+    assert (answer(bank, message("0200", cents=100, f90=original)) is Reason.APPROVED) == waits
+    assert (bank.balance(0), bank.ledger.wakes_at_ns) == ((999_00, 50) if waits else (1_000_00, 0), None)
+    bank.restores = [replace(bank.restores[0], resumed_ns=bank.time_ns)]
+    bank.expire()
+    assert bank.balance(0)[1] == 0
