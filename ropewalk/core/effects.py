@@ -54,11 +54,15 @@ class Publish(msgspec.Struct, frozen=True, gc=False):
 
 
 class Tombstone(msgspec.Struct, frozen=True, gc=False):
-    """An effect that keeps `value` on disk for as long as request ids, less `age_ns` (`keyed_state.tombstones`)."""
+    """An effect that keeps `value` on disk for as long as request ids, less `age_ns` (`keyed_state.tombstones`).
+
+    If it `outlasts_purges`, a purge leaves a checksum of its key for the rest of that time.
+    """
 
     key: str
     value: object
     age_ns: int = 0
+    outlasts_purges: bool = False
 
 
 class Replied(msgspec.Struct, frozen=True, gc=False):

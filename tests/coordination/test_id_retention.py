@@ -14,8 +14,9 @@ from ropewalk.coordination.sagas.state import State
 from ropewalk.coordination.transactions.client import transact, transaction, transactions
 from ropewalk.coordination.transactions.messages import Ask
 from ropewalk.core.codec import encode_value
+from ropewalk.core.keyed_state.tombstones import TombstoneStore
 from ropewalk.core.lsm import ordered_store
-from ropewalk.core.lsm.ordered_store import StoreSizes
+from ropewalk.core.lsm.ordered_store import OrderedStore, StoreSizes
 from ropewalk.core.machine import Batch, Received
 from ropewalk.errors import Rejected
 from ropewalk.runtime.backups.backup import open_backup
@@ -106,6 +107,59 @@ def test_a_saga_runs_once_in_the_period_and_again_after_it():
             assert (await run(node, "trip", REFUSED, id_="t2")).began_ns == 26 * HOUR_NS
 
     asyncio.run(main())
+
+
+def test_a_purge_leaves_the_ids_of_sagas_used_for_their_period_but_not_readable(tmp_path):
+    async def main():
+        engine, id_ = SqliteEngine(tmp_path), "ada@example.org"
+        async with at_hour(1, travel(), engine) as node:
+            await two_trips(node)
+            await run(node, "trip", Trip("t3", "F1", "H1"), id_=id_)
+        for hour in 3, 25:
+            async with at_hour(hour, travel(), SqliteEngine(tmp_path)) as node:
+                await until(lambda: not len(node.companions["flights-sagas"].replicas[0].partition.machine._state))
+                await node.cluster.purge()
+                with pytest.raises(Rejected, match="already used"):
+                    await start(node, "trip", BOOKED, id_=id_)
+                tombstones = node.companions["flights-sagas"].replicas[0].partition.machine._tombstones
+                assert id_.encode() not in repr(list(tombstones.store.items())).encode()
+        async with at_hour(26, travel(), SqliteEngine(tmp_path)) as node:
+            assert (await run(node, "trip", BOOKED, id_=id_)).began_ns == 26 * HOUR_NS
+
+    asyncio.run(main())
+
+
+def test_a_purge_leaves_the_id_of_a_transaction_used():
+    async def main():
+        engine, move = MemoryEngine(), Move("m1", "ada", "bob", 4)
+        async with at_hour(1, bank(1), engine) as node:
+            await node.call(Deposit("ada", 10))
+            await transact(node, move)
+        async with at_hour(3, bank(1), engine) as node:
+            assert await transactions(node, is_open=False) == []
+            await node.companions["bank-transactions"].partitions[0].forget_before(3 * HOUR_NS)
+            with pytest.raises(Rejected, match="already used"):
+                await transact(node, move)
+            assert (await node.get("bob")).value.balance == 4
+
+    asyncio.run(main())
+
+
+def test_stored_tombstones_keep_their_keys_used():
+    """The first key's tombstone was purged, and the second's outlasts purges."""
+    tombstones = TombstoneStore(OrderedStore())
+    tombstones.advance(HOUR_NS, 24 * HOUR_NS)
+    tombstones.put(b"c", b"\x03", age_ns=0)
+    tombstones.store.put(bytes.fromhex("ffca978112ca1bbdcafac231b39a23dc4d"), HOUR_NS.to_bytes(9) * 2)
+    tombstones.store.put(b"b", HOUR_NS.to_bytes(9) + b"\xc1\x02")
+    assert [tombstones.get(key) for key in "abc"] == [None, b"\x02", b"\x03"]
+    tombstones.purge(2 * HOUR_NS)
+    tombstones.advance(2 * HOUR_NS, 24 * HOUR_NS)
+    assert [(tombstones.get(key), tombstones.is_purged(key)) for key in "abc"] == [
+        (None, True),
+        (None, True),
+        (None, False),
+    ]
 
 
 def test_a_repeat_is_recognised_after_its_version_was_removed():

@@ -82,10 +82,14 @@ from ropewalk.core.codec import encode_value, read_back
 from ropewalk.core.companions import Call, plain
 from ropewalk.core.effects import LATER, At, Effect, Publish, Replied
 from ropewalk.core.keyed import Applied, Entry
+from ropewalk.core.keyed_state.tombstones import is_purged
 from ropewalk.errors import invariant
 
-VERSION: Final = 2
-"""The machine's version. From 2, a `StartWith` answers the steps that a caller's saga of its id has in flight."""
+VERSION: Final = 3
+"""The machine's version. From 2, a `StartWith` answers the steps that a caller's saga of its id has in flight.
+
+From 3, the id of an ended saga stays used after a purge.
+"""
 
 UNKNOWN: Final = Refused("unknown", "no saga of this id is remembered")
 
@@ -136,7 +140,9 @@ def apply(
         case Forget(id_, ended_ns):
             if id_ not in state or state[id_].ended_ns != ended_ns:
                 return Applied(None)
-            return Applied(None, {id_: None}, tombstones_for(id_, state[id_], given))
+            return Applied(
+                None, {id_: None}, tombstones_for(id_, state[id_], given, outlasts_purges=entry.version >= 3)
+            )
 
 
 def failed(
@@ -273,6 +279,8 @@ def _start(
     now_ns, rules, program, _ = given
     if (ended := ended_saga(state, command.id)) is not None:
         return Applied(ended.summary(command.id)) if ended.is_repeated_by(command, given) else _id_used(command.id)
+    if is_purged(state, command.id):
+        return _id_used(command.id)
     known_run = state.get(command.id)
     is_known = known_run is not None and known_run.saga == command.saga
     version = known_run.version if known_run is not None and is_known else current(state, command.saga, given)

@@ -59,7 +59,7 @@ def ended_saga(state: Mapping[str, Run], id_: str) -> Ended | None:
     return None if id_ in state else tombstone_of(state, id_, Ended)
 
 
-def tombstones_for(id_: str, run: Run, given: Given) -> list[Tombstone]:
+def tombstones_for(id_: str, run: Run, given: Given, *, outlasts_purges: bool) -> list[Tombstone]:
     """Return the tombstone of a saga that is deleted now, or none if the entry's writer frees ids."""
     if given.program is None or not given.program.keeps_ids:
         return []
@@ -67,4 +67,4 @@ def tombstones_for(id_: str, run: Run, given: Given) -> list[Tombstone]:
     ended = Ended(
         checksum(run.input), run.saga, run.version, run.state, run.why, run.began_ns, run.changed_ns, length
     )
-    return [Tombstone(id_, ended, age_ns=given.now_ns - cast(int, run.ended_ns))]
+    return [Tombstone(id_, ended, age_ns=given.now_ns - cast(int, run.ended_ns), outlasts_purges=outlasts_purges)]

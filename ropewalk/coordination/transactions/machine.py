@@ -61,9 +61,12 @@ from ropewalk.core.codec import checksum, encode_value
 from ropewalk.core.companions import Call, Neighbours, place_of, refusal, words_of
 from ropewalk.core.effects import At, Effect, Publish, Replied, Send, Tombstone
 from ropewalk.core.keyed import Applied, Entry
-from ropewalk.core.keyed_state.tombstones import tombstone_of
+from ropewalk.core.keyed_state.tombstones import is_purged, tombstone_of
 from ropewalk.core.transaction_parts import HOLD
 from ropewalk.errors import invariant
+
+VERSION: Final = 2
+"""The machine's version. From 2, the id of an ended transaction stays used after a purge."""
 
 UNKNOWN: Final = Refused("unknown", "no transaction of this id is remembered")
 
@@ -104,7 +107,7 @@ def apply(
         case Expire():
             return Applied(None)
         case Forget(id_):
-            return Applied(None, {id_: None}, [_tombstone(id_, state[id_])] if id_ in state else ())
+            return Applied(None, {id_: None}, [_tombstone(id_, state[id_], entry.version)] if id_ in state else ())
         case Ask(id_):
             found = _known(state, id_)
             return Applied(decision_of(found.commit if found else None))
@@ -144,9 +147,9 @@ def planned(command: C, rules: Rules[C]) -> Planned:
     return Planned(command.id, request, () if why else tuple(_kept(part, rules) for part in parts), why)
 
 
-def _tombstone(id_: str, transaction: Transaction) -> Tombstone:
+def _tombstone(id_: str, transaction: Transaction, version: int) -> Tombstone:
     ended = Ended(transaction.request, transaction.commit.decision, transaction.commit.why, transaction.began_ns)
-    return Tombstone(id_, ended, age_ns=TRANSACTIONS_KEPT_S * _S)
+    return Tombstone(id_, ended, age_ns=TRANSACTIONS_KEPT_S * _S, outlasts_purges=version >= 2)
 
 
 def _known(state: Mapping[str, Transaction], id_: str) -> Transaction | None:
@@ -163,7 +166,7 @@ def _begun(state: Mapping[str, Transaction], command: C, *, now_ns: int, rules: 
     known = _known(state, id_) if id_ else None
     if known is not None and known.request == request:
         return Applied(_progress(id_, known))
-    if known is not None:
+    if known is not None or is_purged(state, id_):
         return Applied(Refused("id_used", f"The id {id_!r} was already used for another transaction. Use a new one."))
     refused = _refused(state, id_, rules=rules)
     if refused:

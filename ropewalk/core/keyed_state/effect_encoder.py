@@ -11,6 +11,7 @@ import msgspec
 from ropewalk.core.codec import encode_value
 from ropewalk.core.effects import At, Effect, Publish, Respond, Send, Tombstone, mistake_in
 from ropewalk.core.keyed_state.timer_queue import Timer
+from ropewalk.core.keyed_state.tombstones import OUTLASTS_PURGES
 from ropewalk.core.machine import (
     VALUES_CHECKED,
     Event,
@@ -116,8 +117,9 @@ class EffectEncoder:
                             f"It is {abridged(to)}.",
                         )
                 return Message(to, encode_value(reply), tag.encode(), is_reply=True)
-            case Tombstone(key, value, age_ns):
-                return EncodedTombstone(key.encode(), encode_value(value), max(0, int(age_ns)))
+            case Tombstone(key, value, age_ns, outlasts_purges):
+                stored = OUTLASTS_PURGES * bool(outlasts_purges) + encode_value(value)
+                return EncodedTombstone(key.encode(), stored, max(0, int(age_ns)))
             case _ if effect is not None and self.rules >= _EFFECTS_CHECKED:
                 if self.rules < VALUES_CHECKED:
                     raise TypeError(f"{effect!r} is not an effect. Use At, Publish, Respond or Send.")
