@@ -368,8 +368,10 @@ def _trimmed(note: Note) -> object:
     match note:
         case Delivery():
             return _fields(note)
-        case Result(position, digest, failures, b""):
-            return "result", position, digest, failures
+        case Result(position, digest, failures, events, b""):
+            return (
+                ("result", position, digest, failures, events) if events else ("result", position, digest, failures)
+            )
         case Opening(partitions, Shape(replies, writes, state, b""), rules):
             return "opening", partitions, (replies, writes, state), rules
         case _:

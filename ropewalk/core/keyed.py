@@ -33,6 +33,7 @@ from ropewalk.core.callers import Caller
 from ropewalk.core.chain import Position
 from ropewalk.core.codec import checksum_in_steps, encode_value
 from ropewalk.core.effects import Effect, Replied
+from ropewalk.core.keyed_state.effect_digest import EffectDigest
 from ropewalk.core.keyed_state.effect_encoder import EffectEncoder, EncodedEffect, EncodedTombstone
 from ropewalk.core.keyed_state.key_scan import page_of
 from ropewalk.core.keyed_state.renamed_fields import Renamed, renamed_in
@@ -45,8 +46,8 @@ from ropewalk.core.keyed_state.value_store import ValueType, open_values
 from ropewalk.core.limits import TIMERS_FIRED_MAX
 from ropewalk.core.lsm.ordered_store import OrderedStore
 from ropewalk.core.machine import (
+    ALL_MUTATIONS_UNDONE,
     HOMES_CHECKED,
-    MUTATIONS_UNDONE,
     VALUES_CHECKED,
     Batch,
     Causes,
@@ -77,6 +78,9 @@ from ropewalk.errors import (
 
 _QUESTIONS: Final = frozenset(bytes([first]) for first in range(0x80, 0xA0))
 """First bytes of short MessagePack maps and arrays. They distinguish a query struct from a key."""
+
+_TRANSACTIONS: Final = "ropewalk.coordination.transactions.machine"
+"""The one service of Ropewalk's own whose messages a user's function makes. Tests cover those of the others."""
 
 _SHOWN_BYTES: Final = 32
 
@@ -260,10 +264,12 @@ class KeyedMachine(Generic[V, C, Q]):
         )
         self._state, self._store = self._value_store.state, self._value_store.store
         self._undo_log = self._value_store.undo_log
-        self.kernel_rules_min = 0 if self._undo_log is None else MUTATIONS_UNDONE
+        self.kernel_rules_min = 0 if self._undo_log is None else ALL_MUTATIONS_UNDONE
         self._checks_homes = self._place.partitions > 1 and not self._is_own_service
         if self._checks_homes:
-            self.kernel_rules_min = HOMES_CHECKED
+            self.kernel_rules_min = max(self.kernel_rules_min, HOMES_CHECKED)
+        has_users_effects = not self._is_own_service or self.defined_in == _TRANSACTIONS
+        self._effect_digest = EffectDigest() if has_users_effects else None
         self._effect_encoder = EffectEncoder(name, self._place, self._known)
         self._timers = TimerQueue(OrderedStore() if stores is None else stores("timers"))
         self._tombstones = TombstoneStore(OrderedStore() if stores is None else stores("tombstones"))
@@ -329,6 +335,7 @@ class KeyedMachine(Generic[V, C, Q]):
             hurries,
             causes,
             self._errors,
+            effects=b"" if self._effect_digest is None else self._effect_digest.take(),
         )
 
     def _answer_all(self, batch: Batch) -> None:
@@ -580,7 +587,7 @@ class KeyedMachine(Generic[V, C, Q]):
         """Return the `Failure` for an exception that a command raised. Re-raise fatal errors and interrupts."""
         if isinstance(error, _STOPPING) or not _is_own(error, lambda: self._apply(self._state, entry)):
             raise error
-        self._value_store.undo()
+        self._value_store.undo(lambda: self._apply(self._state, entry))
         line = "in what `apply` returned" if isinstance(error, InvalidResult) else _line_of(error)
         failure = Failure(step, index, described(error)[:_ERROR_MAX], line, encoded)
         self._errors[failure] = error
@@ -607,7 +614,7 @@ class KeyedMachine(Generic[V, C, Q]):
                 failure = msgspec.structs.replace(failure, line=line)
                 self._errors[failure] = cause or error
             if reply is None:
-                self._value_store.undo()
+                self._value_store.undo(lambda: failed(self._state, entry, failure.error))
         self._failures.append(msgspec.structs.replace(failure, is_answered=reply is not None))
         return b"" if reply is None else reply
 
@@ -688,6 +695,8 @@ class KeyedMachine(Generic[V, C, Q]):
             values.put_all(prepared)
         if effects:
             self._keep_effects(effects)
+            if self._effect_digest is not None:
+                self._effect_digest.add(given, effects)
         return reply
 
     def _explain_result(self, applied: Applied[V], error: Exception) -> None:

@@ -54,7 +54,13 @@ HOMES_CHECKED: Final[int] = 7
 Only users' keyed machines with several partitions write with it.
 """
 
-invariant(KERNEL_RULES not in (MUTATIONS_UNDONE, HOMES_CHECKED), "new rules get an unused version, from 8 on")
+ALL_MUTATIONS_UNDONE: Final[int] = 8
+"""The first version of the rules that also undoes the changes of large values, and of those from a scan.
+
+Only machines with mutable values write with it.
+"""
+
+invariant(not MUTATIONS_UNDONE <= KERNEL_RULES <= ALL_MUTATIONS_UNDONE, "new rules get an unused version")
 
 
 class Program(msgspec.Struct, frozen=True, array_like=True):
@@ -261,6 +267,8 @@ class Outcome(msgspec.Struct, frozen=True):
     errors: Mapping[Failure, BaseException] = {}
     revoked: Sequence[int] = ()
     cancelled: Sequence[int] = ()
+    effects: bytes = b""
+    """A digest of the messages and timers, to detect a replay that differs: see `keyed_state.effect_digest`."""
 
 
 class IncompatibleCode(Damaged):

@@ -124,12 +124,14 @@ class Settings(msgspec.Struct, frozen=True, array_like=True, tag="settings"):
 
 
 class Result(msgspec.Struct, frozen=True, array_like=True, tag="result"):
-    """A note of an earlier record's result: its failures, and digests of its replies, writes and events."""
+    """A note of an earlier record's result: its failures, and digests of its replies, writes, events and effects."""
 
     position: Position
     digest: bytes
     failures: Sequence[Failure] = ()
     events: bytes = b""
+    effects: bytes = b""
+    """See `keyed_state.effect_digest`. Release 0.10.0 ignores it."""
 
 
 class Retry(msgspec.Struct, frozen=True, array_like=True, tag="retry"):

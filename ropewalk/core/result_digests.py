@@ -20,6 +20,7 @@ import msgspec
 
 from ropewalk.core.chain import Position
 from ropewalk.core.codec import checksum, encode_value
+from ropewalk.core.keyed_state.effect_digest import are_same_effects
 from ropewalk.core.limits import IN_FLIGHT_RECORDS_MAX
 from ropewalk.core.machine import Event, Failure, Outcome, Request, Shape
 from ropewalk.core.mailbox import Result
@@ -85,7 +86,7 @@ class ResultDigests:
         `followed_by` is the number of valid records that were written after this one was acknowledged.
         """
         events = _digest_of(outcome.events) if outcome.events and self._shape.events else b""
-        own = Result(position, _digest(outcome), outcome.failures, events)
+        own = Result(position, _digest(outcome), outcome.failures, events, outcome.effects)
         told = self._told.pop(position, None)
         if told is not None:
             self._compare(own, told, requests)
@@ -112,6 +113,11 @@ class ResultDigests:
             what = "stored other values" if same_replies else "had another reply"
             what = "published other events" if same_replies and same_writes else what
             self._differ(own.position, f"it {what} the first time", requests)
+            return
+        # Ropewalk's own services have no fingerprint of events, and are compared only within a release.
+        is_comparable = self._shape.events or told.shape.writes == self._shape.writes
+        if is_comparable and not are_same_effects(own.effects, told.result.effects):
+            self._differ(own.position, "it sent other messages or set other timers the first time", requests)
 
     def _differ(self, position: Position, what: str, requests: Sequence[Request]) -> None:
         told = (

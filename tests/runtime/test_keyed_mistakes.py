@@ -10,9 +10,9 @@ from ropewalk import Applied, Service, open_node
 from ropewalk.core import PartitionId, decode_value
 from ropewalk.core.codec import encode_value
 from ropewalk.core.effects import Send
-from ropewalk.core.machine import HOMES_CHECKED, MUTATIONS_UNDONE, NO_ID, Batch, Request
+from ropewalk.core.machine import ALL_MUTATIONS_UNDONE, HOMES_CHECKED, MUTATIONS_UNDONE, NO_ID, Batch, Request
 from ropewalk.core.partition import Partition
-from ropewalk.errors import OutcomeUnknown
+from ropewalk.errors import Failed, OutcomeUnknown
 from ropewalk.replication.sites.machine import SiteMachine
 from ropewalk.storage.local.memory import MemoryEngine, MemorySegmentStore
 from ropewalk.testing.virtual_time import run_virtual
@@ -31,9 +31,11 @@ def apply(state, entry):
     key, item, via = msgspec.structs.astuple(entry.command)
     if via:
         return Applied(None, effects=[Send(via, Append(key, item))])
-    items = state.get(key, [])
+    if item == "only bad":
+        raise ValueError(len(dict(state.items())))
+    items = dict(state.items())[key] if item == "scanned and bad" else state.get(key, [])
     items.append(item)
-    if item == "bad":
+    if item.endswith("bad"):
         raise ValueError(item)
     return Applied(None, {} if item == "unwritten" else {key: [] if item == "clear" else items})
 
@@ -74,12 +76,61 @@ def test_a_site_does_not_keep_the_mutation_of_a_command_that_raises():
     assert machine.values["a"] == ["first", "last"]
 
 
+LARGE = "x" * 5_000
+
+
+@pytest.mark.parametrize(("first", "bad"), [(LARGE, "bad"), ("small", "scanned and bad")])
+def test_a_value_without_an_image_is_restored(first, bad):
+    assert run_virtual(after(first, bad, "last", bad)) == [first, "last"]
+
+
+def test_a_large_value_is_restored_to_the_write_of_an_earlier_record():
+    async def main():
+        async with running() as node:
+            await node.call(Append("a", LARGE))
+            with pytest.raises(Failed):
+                await node.call(Append("a", "bad"))
+            return (await node.get("a")).value
+
+    assert run_virtual(main()) == [LARGE]
+
+
+def test_an_exception_keeps_the_change_that_an_earlier_command_has_not_written():
+    assert run_virtual(after(LARGE, "unwritten", "only bad")) == [LARGE, "unwritten"]
+
+
+@pytest.mark.parametrize("cached", [False, True])
+def test_on_disk_a_change_that_is_not_written_is_a_change_to_a_copy(cached):
+    options = {"on_disk": True, "exact": True, "cached": cached}
+    assert run_virtual(after("first", "unwritten", "last", "unwritten", **options)) == ["first", "last"]
+
+
+@pytest.mark.parametrize(("rules", "items"), [(HOMES_CHECKED, [LARGE, "bad"]), (ALL_MUTATIONS_UNDONE, [LARGE])])
+def test_a_large_value_is_restored_only_if_the_records_leader_does_so_too(rules, items):
+    service = Service.keyed("lists", commands=Append, value=list[str], apply=apply, key=lambda it: it.key)
+    machine = service.machine(MemorySegmentStore(), PartitionId("lists"))
+    machine.apply(
+        Batch(1, 1, [Request(NO_ID, encode_value(Append("a", each))) for each in (LARGE, "bad")], rules=rules)
+    )
+    assert decode_value(machine.read(encode_value("a")), list[str]) == items
+
+
+def test_a_stored_log_of_rules_8_replays_with_its_noted_effects():
+    """The sample is the log of `after("first", "scanned and bad", "last", via="a")`."""
+    service = Service.keyed("lists", commands=Append, value=list[str], apply=apply, key=lambda it: it.key)
+    machine = service.machine(MemorySegmentStore(), PartitionId("lists"))
+    replay(file := Path(__file__).parent / "stored" / "rules-8.txt", machine)
+    assert decode_value(machine.read(encode_value("a")), list[str]) == ["first", "last"]
+    notes = [note for each in records_in(file, machine_version_max=1) for note in each.record.notes]
+    assert max(len(getattr(each, "effects", b"")) for each in notes) == 24
+
+
 def test_a_value_that_was_large_is_restored_again():
     assert run_virtual(after("x" * 5_000, "clear", "bad")) == []
 
 
 def test_records_of_earlier_rules_are_applied_as_their_leader_applies_them(monkeypatch):
-    monkeypatch.setattr("ropewalk.core.keyed.MUTATIONS_UNDONE", MUTATIONS_UNDONE - 1)
+    monkeypatch.setattr("ropewalk.core.keyed.ALL_MUTATIONS_UNDONE", MUTATIONS_UNDONE - 1)
     assert run_virtual(after("first", "bad")) == ["first", "bad"]
 
 

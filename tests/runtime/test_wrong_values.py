@@ -466,18 +466,20 @@ def test_a_value_that_was_spoiled_in_place_reaches_no_snapshot(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     def apply(lists: Mapping[str, list[Any]], entry: Entry[Count]) -> Applied[list[Any]]:
-        # A value from a scan, since a change of any other is undone.
-        numbers = next(iter(lists.values()), [])
-        numbers.append(1 if entry.command.key == "number" else "text")
-        return Applied("added", {"a": numbers})
+        if entry.command.key == "number":
+            return Applied("added", {"a": [1]})
+        # The change of a command that fails would be undone.
+        lists["a"].extend(spoilers)
+        return Applied("added")
 
-    service = Service.keyed("s", commands=Count, value=list[int], apply=apply)
+    spoilers, service = ["text"], Service.keyed("s", commands=Count, value=list[int], apply=apply)
 
     async def main() -> None:
         async with open_node(service, SqliteEngine(tmp_path)) as node:
             await node.call(Count("number"))
-            assert isinstance(await failure_of(node.call(Count("text"))), Failed)
+            await node.call(Count("text"))
         assert "changed it in place" in caplog.text
+        spoilers.clear()
         async with open_node(service, SqliteEngine(tmp_path)) as node:
             assert (await node.get("a")).value == [1]
 

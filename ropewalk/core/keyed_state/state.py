@@ -35,6 +35,8 @@ def _refuse(*_: object, **__: object) -> NoReturn:
 _REFUSED: Any = _refuse
 
 
+_ABSENT: Final[Any] = object()
+
 _RECENT_KEYS_MAX: Final = 4_096
 _RECENT_BYTES_MAX: Final = 4 * 1_048_576
 
@@ -204,12 +206,18 @@ class _ReadTracking(dict[str, Any]):
         return self[key] if key in self else default  # noqa: SIM401 - this is `get`
 
     def values(self) -> Any:
-        self.is_all_read |= self.keys_read is not None
+        self._note_scan()
         return super().values()
 
     def items(self) -> Any:
-        self.is_all_read |= self.keys_read is not None
+        self._note_scan()
         return super().items()
+
+    def _note_scan(self) -> None:
+        if self.keys_read is not None:
+            self.is_all_read = True
+            if self.undo_log is not None:
+                self.undo_log.note_scan()
 
 
 class TrackedInMemory(InMemory[V], _ReadTracking):
@@ -410,14 +418,31 @@ class CachedTable(InTable[V]):
 
     def forget_all(self) -> None:
         """Remove all values."""
-        self.evict_all()
-        super().forget_all()
-
-    def evict_all(self) -> None:
-        """Drop the decoded values, so that they are read from the store again."""
         self._recent.clear()
         self._older.clear()
         self._pinned.clear()
+        super().forget_all()
+
+
+class HandedOverTable(CachedTable[V]):
+    """A `CachedTable` of a user's mutable values. A reader takes a value out of the cache, and a write puts it back.
+
+    So a change in place is a change to a copy, as without a cache.
+    """
+
+    def pinned(self, prefix: str) -> Mapping[str, V]:  # noqa: ARG002 - a pinned value would be shared
+        """Return the whole table."""
+        return self
+
+    def __contains__(self, key: object) -> bool:
+        return key in self._stored
+
+    def get(self, key: str, default: Any = None, /) -> Any:
+        """Return the value of a key, or `default`."""
+        older, value = self._older.pop(key, None), self._recent.pop(key, _ABSENT)
+        if value is _ABSENT and (value := older) is None and (encoded := self._stored.store.get(_encoded(key))):
+            value = self._values.decode(encoded)
+        return default if value is None else value
 
 
 class LockTrackingState(Mapping[str, V]):

@@ -24,6 +24,7 @@ from ropewalk.core.chunked_encoder import STEP, array_head, elements, list_in_pi
 from ropewalk.core.codec import encode_value
 from ropewalk.core.keyed_state.state import (
     CachedTable,
+    HandedOverTable,
     InGroups,
     InMemory,
     InTable,
@@ -38,6 +39,7 @@ from ropewalk.core.keyed_state.unknown_fields import has_unknown, keep_unknown
 from ropewalk.core.lsm.ordered_store import OrderedStore
 from ropewalk.core.lsm.sstable import Rows
 from ropewalk.core.machine import (
+    ALL_MUTATIONS_UNDONE,
     MUTATIONS_UNDONE,
     VALUES_CHECKED,
     Saved,
@@ -130,8 +132,8 @@ class ValueStore(ABC, Generic[V]):
     def end(self) -> None:
         """End a batch."""
 
-    def undo(self) -> None:
-        """Undo the in-place changes of the current command, which has raised. A replay will skip it."""
+    def undo(self, again: Callable[[], object]) -> None:
+        """Undo the in-place changes of the current command, which has raised, and which `again` repeats."""
 
     def prepare(self, writes: Mapping[str, V | None]) -> list[Write[V]]:
         """Validate and encode a command's writes."""
@@ -344,10 +346,17 @@ class MemoryValues(ValueStore[V]):
             with suppress(Failed):
                 self._store_dirty(self.store)
 
-    def undo(self) -> None:
-        """Restore the values that the undo log has images of."""
-        if self.undo_log is not None:
-            self.undo_log.undo(self.state)
+    def undo(self, again: Callable[[], object]) -> None:
+        """Restore the values that the command has changed, since a replay will skip it."""
+        if self.undo_log is None or (store := self.store) is None:
+            return
+        self.undo_log.undo(self.state)
+        if self.rules >= ALL_MUTATIONS_UNDONE and None in self.undo_log.images.values():
+            # The store gets a batch's writes only at its end.
+            recent = dict(zip(self.written[::2], self.written[1::2], strict=True))
+            self.undo_log.undo_without_images(
+                self.state, lambda key: recent.get(name := key.encode()) or store.get(name), again
+            )
 
     def prepare(self, writes: Mapping[str, V | None]) -> list[Write[V]]:
         """Prepare ordinary writes in half the time of the general method, which takes all others."""
@@ -572,19 +581,14 @@ class DiskValues(TableValues[V]):
 
 
 class CachedValues(DiskValues[V]):
-    """Exact values on disk, with a cache of decoded ones. No value may be changed in place."""
+    """Exact values on disk, with a cache of decoded ones."""
 
     state: CachedTable[V]
 
     def __init__(self, kind: ValueType[V], log_name: str, table: StoredTable) -> None:
         super().__init__(kind, log_name, table)
-        self.state = CachedTable(table, kind.decoder)
-        self._may_be_mutated = not kind.is_own_service and not is_immutable(kind.decoder.type)
-
-    def undo(self) -> None:
-        """Empty the cache: the store has only what was written. Tracking the reads would slow down every command."""
-        if self._may_be_mutated:
-            self.state.evict_all()
+        may_be_mutated = not kind.is_own_service and not is_immutable(kind.decoder.type)
+        self.state = (HandedOverTable if may_be_mutated else CachedTable)(table, kind.decoder)
 
     def prepare(self, writes: Mapping[str, V | None]) -> list[Write[V]]:
         """Encode a command's writes without reading them back, unless unknown fields must be carried over."""

@@ -152,7 +152,7 @@ class Service(msgspec.Struct, frozen=True):
           it.
         - `held_by` returns the ids of the transactions that hold part of a value.
         - `on_disk` stores the state only in an ordered store, and not also in a dict, for state that outgrows memory.
-        - `cached`, with `on_disk` and `exact`, keeps recently used values decoded. Never change one in place.
+        - `cached`, with `on_disk` and `exact`, keeps recently used values decoded; mutable ones only after a write.
         - `settings` are recorded in the log, so that a replay knows the settings that each record was written with.
         - `failed` produces the result of a command that raises.
         - `operations` are additional HTTP operations.
