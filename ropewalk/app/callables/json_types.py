@@ -1,4 +1,4 @@
-"""The types in a signal or an event that its JSON doesn't show. Its stamp has them, and a reader gets them in `Any`.
+"""The types in a signal, an event or a connected app's argument that its JSON doesn't show. `Any` gets them back.
 
     Decimal("12")                       "Decimal"
     [date(…), date(…)]                  ["each", "list", "date"]
@@ -13,7 +13,7 @@ Promise:    this form is stored.
 Checked by: tests/app/test_stored_values.py
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
@@ -59,8 +59,11 @@ def types_of(value: Any) -> Any:
     return ["entries", keys, None, members] if keys else members
 
 
-def with_types(value: Any, form: Form, types: Any) -> Any:
-    """Return a value that was read as a type with this form, after restoring its parts in `Any`."""
+def with_types(value: Any, form: Form, types: Any, declared: Callable[[Any, Any], Any] | None = None) -> Any:
+    """Return a value that was read as a type with this form, after restoring its parts in `Any`.
+
+    `declared` gets each other scalar, and its types.
+    """
     if types is None or value is None:
         return value
     if isinstance(form, AnyForm):
@@ -68,16 +71,34 @@ def with_types(value: Any, form: Form, types: Any) -> Any:
         with suppress(ValueError, TypeError, LookupError):
             return _restored(value, form, types)
     elif isinstance(form, OptionalForm):
-        return with_types(value, form.inner[0], types)
+        return with_types(value, form.inner[0], types, declared)
     elif isinstance(form, ArrayForm) and type(value) in (list, tuple):
-        return type(value)(with_types(each, form.inner[0], _part(types, at)) for at, each in enumerate(value))
+        return type(value)(
+            with_types(each, form.inner[0], _part(types, at), declared) for at, each in enumerate(value)
+        )
     elif isinstance(form, MappingForm) and isinstance(value, dict):
         for key, each in value.items():
-            value[key] = with_types(each, form.members.get(key, form.inner[1]), _part(types, str(key)))
+            value[key] = with_types(each, form.members.get(key, form.inner[1]), _part(types, str(key)), declared)
     elif isinstance(form, RecordForm) and type(value) is form.cls:
         for name, key in form.row_class.stored_names.items():
-            field = with_types(getattr(value, name, None), form.fields[name], _part(types, key))
+            field = with_types(getattr(value, name, None), form.fields[name], _part(types, key), declared)
             form.row_class.assign(value, {name: field} if hasattr(value, name) else {})
+    elif declared is not None:
+        return declared(value, types)
+    return value
+
+
+def with_zones(value: Any, form: Form, types: Any) -> Any:
+    """Do as `with_types` does, and also give each declared datetime its zone, if that has the same offset."""
+    return with_types(value, form, types, _zoned)
+
+
+def _zoned(value: Any, types: Any) -> Any:
+    match value, types:
+        case datetime(), ["zoned", str(zone)] if value.tzinfo is not None:
+            # A validator may have moved it to another zone.
+            if (zoned := value.astimezone(ZoneInfo(zone))).utcoffset() == value.utcoffset():
+                return zoned
     return value
 
 

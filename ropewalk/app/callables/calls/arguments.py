@@ -29,6 +29,7 @@ from msgspec import Raw
 from ropewalk.app.callables.calls.argument_code import ArgumentParser, parser_of
 from ropewalk.app.callables.calls.member_order import ORDER, restored_order
 from ropewalk.app.callables.calls.misspellings import ignores_extras, misspelt_fields, resembling, slip_for
+from ropewalk.app.callables.json_types import types_of, with_zones
 from ropewalk.app.database.evolution import old_stamps
 from ropewalk.app.database.evolution.chain import Unconvertible
 from ropewalk.app.database.evolution.conversion import TIMER, Converted, Loader, convert
@@ -64,6 +65,9 @@ from ropewalk.core.old_marks import has_argument_marks
 
 _OBJECT: Final = msgspec.json.Decoder(dict[str, Raw])
 _SORTED: Final = msgspec.json.Encoder(order="sorted")
+_TYPES: Final = "$types"
+"""The member in which a connected app describes what JSON changes: see `json_types`. Release 0.10.0 refuses it."""
+
 _CHECKSUM: Final = "$checksum"
 _BOUNDED: Final = b'"%b":"bounded"' % TAG_BYTES
 _IN_PLACE: Final = Raw(b"null")
@@ -308,15 +312,43 @@ class Arguments:
 
     def as_sent(self, json: bytes) -> bytes:
         """Return a caller's JSON in the form that `accept` gives it, and check only for reserved names."""
-        if reserved := [name for name in self._members(json) if name.startswith("$")]:
+        given = self._members(json)
+        # They describe the parameters of other code.
+        given.pop(_TYPES, None)
+        if reserved := [name for name in given if name.startswith("$")]:
             raise self._invalid(f"The argument `{reserved[0][:64]}` is unknown.")
-        return self._object(self._members(json), {}, {}, is_stored=False)
+        return self._object(given, {}, {}, is_stored=False)
 
     def accept(self, json: bytes, *, is_stored: bool) -> tuple[bytes, dict[str, Any]]:
         """Validate a caller's JSON. Return the object and its values. It `is_stored` if the function runs later."""
-        given, exact = self._members(json), self._current(json)
+        given = self._members(json)
+        if (types := given.pop(_TYPES, None)) is not None:
+            json = _SORTED.encode(given)
+        exact = self._current(json)
         values = self._validated(given if exact is json else self._members(exact), {})
-        return self._object(given, values, {}, is_stored=is_stored), values
+        validated = {} if types is None else self._restore_types(values, bytes(types))
+        return self._object(given, values, validated, is_stored=is_stored), values
+
+    def _restore_types(self, values: dict[str, Any], json: bytes) -> dict[str, Raw]:
+        """Give validated values the types that a caller has described, and return their exact forms."""
+        validated = {}
+        for name, types in self._members(json).items():
+            if name in values:
+                codec = self._codecs[name].exact
+                try:
+                    values[name] = with_zones(values[name], codec.forms[0], msgspec.json.decode(types))
+                    check_limits(values[name])
+                    validated[name] = Raw(codec.dump(values[name]))
+                except (*INVALID, LookupError, ArithmeticError, OSError) as error:
+                    raise self._invalid(f"The types of the argument `{name}` are invalid.") from error
+        return validated
+
+    def with_described_types(self, sent: bytes, json: bytes) -> bytes:
+        """Return `for_server`'s form of an object, with the types that `Any` and datetimes would lose in it."""
+        values, validated = self.decode(json), self._members(bytes(self._members(json).get(VALIDATED, b"{}")))
+        lossy = [name for name in validated if self._codecs[name].has_any or has_named_zone(values[name])]
+        types = {name: each for name in lossy if (each := types_of(values[name])) is not None}
+        return _SORTED.encode({**self._members(sent), _TYPES: types}) if types else sent
 
     def encode(self, arguments: Mapping[str, Any], *, is_stored: bool) -> tuple[bytes, dict[str, Any]]:
         """Do as `accept` does for a Python caller's values."""
@@ -537,6 +569,11 @@ class Arguments:
 
     def _invalid(self, detail: str) -> Refuse:
         return Refuse("invalid_argument", f"{self._function_name}: {detail}", 422)
+
+
+def refuses_types(reply: bytes) -> bool:
+    """Return True for the reply of release 0.10.0 to the arguments of `with_described_types`. Nothing has run."""
+    return reply.startswith(b'!["invalid_argument",') and b"The argument `$types` is unknown" in reply
 
 
 def _stored_default(default: object) -> bytes:

@@ -97,6 +97,12 @@ class RemoteCall(msgspec.Struct):
     ends_s: float = 0.0
     attempt: FirstAttempt | None = None
     """The attempt that its caller has begun (`client.first_attempts`)."""
+    untyped: Call | None = None
+    """The call for a server that `refuses_types`, if it describes any."""
+
+    def without_types(self) -> "RemoteCall":
+        """Return the call anew, for such a server."""
+        return msgspec.structs.replace(self, call=self.untyped, attempt=None, untyped=None)
 
 
 _Item = Handed[RemoteCall]
