@@ -124,7 +124,7 @@ def test_a_purge_leaves_the_ids_of_sagas_used_for_their_period_but_not_readable(
                 tombstones = node.companions["flights-sagas"].replicas[0].partition.machine._tombstones
                 assert id_.encode() not in repr(list(tombstones.store.items())).encode()
         async with at_hour(26, travel(), SqliteEngine(tmp_path)) as node:
-            assert (await run(node, "trip", BOOKED, id_=id_)).began_ns == 26 * HOUR_NS
+            assert (await start(node, "trip", BOOKED, id_=id_)).began_ns == 26 * HOUR_NS
 
     asyncio.run(main())
 

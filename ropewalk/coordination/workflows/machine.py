@@ -197,6 +197,9 @@ def _apply(state: Mapping[str, Value], entry: keyed.Entry[Command | Timer | Mess
             )
             return _fail_unclaimed(state, entry, command, why)
         case Answer(keyed_id=str(keyed_id)):
+            callers_id, command = command.callers_id, msgspec.structs.replace(command, callers_id=msgspec.UNSET)
+            if callers_id and entry.version >= rules.CALLERS_RUNS_ARE_ANSWERED:
+                keyed_id = unclaimed.preferred(state, callers_id, keyed_id)
             if (id_ := unclaimed.addressee(state, command.id, keyed_id)) is None:
                 if entry.sender:
                     return unclaimed.keep(state, command, now_ns)

@@ -115,6 +115,7 @@ class Answer(msgspec.Struct, frozen=True, tag="workflow_answer", gc=False):
     """Send the value for a run's wait, even before the run reaches it. Only the first answer counts.
 
     An app's command sets `keyed_id`, the run's id if `id` is its key. Such an answer also waits for its run's start.
+    A run with the `callers_id`, which the command's caller has started under that key, comes first.
     Release 0.5.0 sent `types` in place of a `stamp`. `caused_ns` is when an enqueued command should have run.
 
     Every answer counts if the run queues its name. The machine then sets `missed_waits`, which were overdue by then.
@@ -130,6 +131,7 @@ class Answer(msgspec.Struct, frozen=True, tag="workflow_answer", gc=False):
     caused_ns: int | msgspec.UnsetType = msgspec.UNSET
     stamp: bytes | msgspec.UnsetType = msgspec.UNSET
     missed_waits: list[str] | msgspec.UnsetType = msgspec.UNSET
+    callers_id: str | msgspec.UnsetType = msgspec.UNSET
 
     def addressed_to(self, id_: str) -> "Answer":
         """Return the answer for the run that its id or key has named."""

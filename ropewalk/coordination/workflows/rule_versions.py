@@ -126,6 +126,9 @@ ENTRIES_HAVE_OUTLINES: Final = 15
 INCIDENTS_HAVE_NO_LIMIT: Final = 15
 """From this version, a run's id can have more than 100 incidents."""
 
+CALLERS_RUNS_ARE_ANSWERED: Final = 15
+"""From this version, a command's answer by key also finds the run that its caller has started."""
+
 RUNS_MAY_BE_DIRECT: Final = 15
 """From this version, a start's `holder` is granted the first activation: see `direct_runs`."""
 

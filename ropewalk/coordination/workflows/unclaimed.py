@@ -44,6 +44,14 @@ def addressee(state: Mapping[str, Value], id_: str, keyed_id: str) -> str | None
     return id_ if isinstance(by_id, Run) else None
 
 
+def preferred(state: Mapping[str, Value], callers_id: str, keyed_id: str) -> str:
+    """Return the id of a caller's own run with a key, unless it has none, or only a command's run is unended."""
+    own, shared = state.get(callers_id), state.get(keyed_id)
+    if not isinstance(own, Run) or (own.ended_ns is not None and isinstance(shared, Run) and shared.ended_ns is None):
+        return keyed_id
+    return callers_id
+
+
 def keep(state: Mapping[str, Value], command: Answer | Operate, now_ns: int) -> Applied[Value]:
     """Store a message under each id that its run may get. Raises Rejected if too many answers wait."""
     name, kept_s = (command.name, ANSWER_KEPT_S) if isinstance(command, Answer) else ("", CANCELLATION_KEPT_S)

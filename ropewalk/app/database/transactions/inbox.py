@@ -14,6 +14,7 @@ Promise:    each entry is enqueued once; those without a delay keep their order 
 Checked by: tests/app/test_connected.py, tests/app/test_answers.py
 """
 
+from collections.abc import Callable
 from datetime import datetime, timedelta
 from typing import Final
 
@@ -61,6 +62,8 @@ class InboxEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     replaces: bool = False
     stores_key: bool = False
     """False for a generated key, and in the entries that apps without an edition sent up to release 0.9.0."""
+    checks_repeat: bool = False
+    """True if other arguments under a waiting key are a mistake, since the sender has not said which call counts."""
 
     @property
     def call(self) -> Call:
@@ -97,6 +100,7 @@ def enqueue_in(
     seed: bytes,
     stamp: bytes,
     replaces: bool = False,
+    checks_repeat: bool = False,
 ) -> str:
     """Enqueue a command of another app, and return its id: `APP/COMMAND:KEY`."""
     prefix = f"{app}/{call.name}:"
@@ -111,6 +115,7 @@ def enqueue_in(
         stamp=stamp,
         replaces=replaces,
         stores_key=key is not None,
+        checks_repeat=checks_repeat and key is not None,
         issued=Issued() if key is None else issued_by(transaction),
     )
     send_in_order(transaction, id_, Message(log_name(app, 0), entry.encoded()))
@@ -187,6 +192,8 @@ def inbox_row(batch: Batch, index: int) -> queue.Transfer:
     """Return the row for a record's message. Raises DecodeError unless that has an entry."""
     entry = ENTRIES.decode(batch.messages[index].command[len(INBOX_TAG) :])
     arrival = QUEUE + batch.time_ns.to_bytes(8) + batch.position.to_bytes(8) + index.to_bytes(4)
+    if batch.version < 8 and entry.checks_repeat:
+        entry = msgspec.structs.replace(entry, checks_repeat=False)
     if batch.version < 7:
         entry = msgspec.structs.replace(entry, stores_key=False)
     if batch.version < 6:
@@ -199,8 +206,8 @@ def inbox_row(batch: Batch, index: int) -> queue.Transfer:
     return queue.Transfer(arrival + _ARRIVED, msgspec.msgpack.encode(queue.Enqueued(call)))
 
 
-def dispatch(transaction: Transaction, json: bytes, _: bool) -> bytes:
-    """Run an inbox row."""
+def dispatch(check_repeat: Callable[[Call, Call], None], transaction: Transaction, json: bytes, _: bool) -> bytes:
+    """Run an inbox row. It becomes a dead letter if `check_repeat` refuses its call: see `queue.enqueue`."""
     entry = ENTRIES.decode(json)
     if entry.cancels:
         if entry.key is not None and not queue.cancel_by_key(transaction, entry.command, entry.key) and entry.issued:
@@ -218,6 +225,7 @@ def dispatch(transaction: Transaction, json: bytes, _: bool) -> bytes:
             stamp=entry.stamp,
             replaces=entry.replaces,
             stores_key=entry.stores_key,
+            check_repeat=check_repeat if entry.checks_repeat else None,
         )
     return b"null"
 

@@ -47,6 +47,8 @@ from ropewalk.app.node.serving.run_requests import (
     outcome_for,
     start_call,
     start_options,
+    start_response,
+    with_start_id,
 )
 from ropewalk.app.node.serving.schemas import FIELD_NAMES, problem_schema, request_schema, response_schema
 from ropewalk.app.node.serving.stream_routes import WATCH_PARAMETERS, watch_response
@@ -200,7 +202,8 @@ def _add_run_routes(
         options = msgspec.structs.replace(
             start_options(request), deadline_s=options.deadline_s, caller=options.caller
         )
-        return response_of(function, await opened.call(function, call, function._keyed(options)), "")
+        reply = await opened.call(function, call, function._keyed(with_start_id(function, call, options)))
+        return start_response(function, reply, options)
 
     async def result(opened: Backend, request: Request, options: Options) -> Response:
         call = call_about_run(function, ResultCall, AwaitResult, await _body_of(request))

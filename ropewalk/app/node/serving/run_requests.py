@@ -4,31 +4,41 @@ Checked by: tests/app/test_jobs.py, tests/app/test_streams.py
 """
 
 from datetime import timedelta
-from typing import Annotated, Any
+from typing import Annotated, Any, Final
 
 import msgspec
 from msgspec.structs import replace
 from starlette.requests import Request
+from starlette.responses import Response
 
 from ropewalk.app.callables.calls.contracts import OutdatedCaller
 from ropewalk.app.callables.calls.functions import Options
 from ropewalk.app.callables.jobs import (
+    EARLIER_RUN,
     ItemsCall,
     QueuedFunction,
     outcome_in,
 )
 from ropewalk.app.database.messages import BLANKS, RESULT, RESULT_OUTDATED, Call
 from ropewalk.app.database.rows.codecs import to_json
+from ropewalk.app.database.rows.ignored import warn_once
 from ropewalk.app.database.transactions.queue import EPOCH
+from ropewalk.app.node.serving.routes import response_of
 from ropewalk.app.node.serving.url_arguments import check_not_in_url
 from ropewalk.coordination.jobs.messages import JobState
 from ropewalk.core.callers import Caller
+from ropewalk.core.json_layouts import digest_of
 from ropewalk.http.authorization import verified_caller
 from ropewalk.http.problems import bad_request
 from ropewalk.http.requests import key_of, query_of
 from ropewalk.runtime.service.operations import (
     STAMP,
 )
+
+REPLAYED: Final = "Idempotent-Replayed"
+"""The header which says that a start has returned an earlier run. Stripe's API has the same."""
+
+_START_ID_DIGITS: Final = 15
 
 _Microseconds = Annotated[int, msgspec.Meta(ge=0, le=2**63 // 1_000)]
 
@@ -82,6 +92,27 @@ def has_dependencies(http: Request) -> bool:
     # Newer versions keep those of the program and of `include_router` only in the effective route.
     effective = http.scope.get("fastapi", {}).get("effective_route_context")
     return any(getattr(each, "dependencies", ()) for each in (effective, http.scope.get("route")))
+
+
+def with_start_id(function: QueuedFunction[Any, Any], call: Call, options: Options) -> Options:
+    """Return the options of a start. Without a `start_id`, a request with equal key and arguments is a retry."""
+    if function.reuse != "new" or options.key is None or options.start_id:
+        return options
+    digest = digest_of(call.arguments, function.arguments.layout)
+    return replace(options, start_id=int(digest[:_START_ID_DIGITS], 16) or 1)
+
+
+def start_response(function: QueuedFunction[Any, Any], reply: bytes, options: Options) -> Response:
+    """Return the response to a start with the request's own options. Raises as `response_of` does."""
+    response = response_of(function, reply, "")
+    if reply.endswith(EARLIER_RUN):
+        response.headers[REPLAYED] = "true"
+        if function.reuse == "new" and not options.start_id:
+            warn_once(
+                f"A request to start {function.name} has repeated the key and arguments of an earlier one, and has "
+                "got that run. To start another under the same key, send another `start_id`."
+            )
+    return response
 
 
 def call_about_run(

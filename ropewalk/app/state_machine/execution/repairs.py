@@ -15,6 +15,7 @@ import msgspec
 from ropewalk.app.callables.registry import Registry
 from ropewalk.app.database.evolution.losses import lost_paths
 from ropewalk.app.database.limits import HISTORY_REMOVAL_BYTES
+from ropewalk.app.database.messages import Call
 from ropewalk.app.database.rows.codec import MARK
 from ropewalk.app.database.rows.codecs import reason_of
 from ropewalk.app.database.rows.definitions import StoredTable
@@ -205,7 +206,6 @@ BUILT_IN: Final = {
     REPAIR: BuiltInCommand(_repair, "a repair"),
     EXPIRE: BuiltInCommand(_expire, "the expiry of a row"),
     CASCADE: BuiltInCommand(continue_deletion, "a large cascade"),
-    INBOX: BuiltInCommand(dispatch, "the inbox"),
     ERASE_DELETED: BuiltInCommand(_erase_deleted, "a purge"),
     REPORT_MIRROR: BuiltInCommand(store_report, "the report of a mirror"),
     REGISTER_READER: BuiltInCommand(register_reader, "the registration of a reader"),
@@ -226,7 +226,18 @@ _WITH_CODE: Final = {
 
 def built_in(name: str, code: Registry) -> BuiltInCommand | None:
     """Return the built-in command of an app with this name, or None."""
+    if name == INBOX:
+        inbox: BuiltInCommand = code.derived[_inbox_of, code]
+        return inbox
     if name not in _WITH_CODE:
         return BUILT_IN.get(name)
     run, line = _WITH_CODE[name]
     return BuiltInCommand(partial(run, code), line)
+
+
+def _inbox_of(code: Registry) -> BuiltInCommand:
+    def check_repeat(waiting: Call, call: Call) -> None:
+        if call.name in code.commands:
+            code.commands[call.name]._check_repeat(waiting, call)
+
+    return BuiltInCommand(partial(dispatch, check_repeat), "the inbox")
