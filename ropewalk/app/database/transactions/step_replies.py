@@ -5,8 +5,8 @@ letter. So such a request names its `Run`, and the record that has its effect al
 
     e  request id      the run, and the reply store's entry
 
-The run travels in the call's seed, which a leader of release 0.10.0 takes for an ordinary one. Only the leader runs
-a call with a seed. `node.background.reply_sweep` deletes the replies of finished runs.
+The run travels in the call's seed, which a leader of release 0.10.0 takes for an ordinary one.
+`node.background.reply_sweep` deletes the replies of finished runs.
 
 Promise:    a command that a run calls under its own key takes effect once, however late an attempt repeats it.
 Not given:  that after the key has expired, if a deploy has given the call another home.

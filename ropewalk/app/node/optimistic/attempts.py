@@ -17,7 +17,7 @@ from ropewalk.app.callables.calls.functions import Command
 from ropewalk.app.database import messages
 from ropewalk.app.database.rows.definitions import StoredTable
 from ropewalk.app.database.store.overlay import CommandOverlay, Overlay, Readable
-from ropewalk.app.database.store.schema import COUNTS, KEY_EPOCH, QUEUE, QUEUE_KEYS, prefix_of
+from ropewalk.app.database.store.schema import COUNTS, KEY_EPOCH, QUEUE, QUEUE_KEYS, STEP_REPLIES, prefix_of
 from ropewalk.app.database.store.total_pages import Groups, read_totals
 from ropewalk.app.database.transactions import key_epochs, queue
 from ropewalk.app.database.transactions.transaction import Deferred, Transaction
@@ -44,8 +44,8 @@ _BATCH_BYTES_MAX: Final = 128 * 1_024
 _BATCH_RUN_S: Final = 0.02
 """A batch ends at either limit, so that slow commands neither delay earlier answers nor hold back the clock."""
 
-_WRITABLE: Final = prefix_of(0)[:1], QUEUE, QUEUE_KEYS
-"""The keys that an attempt may write: those of rows, indexes and histories, and of timers with their markers."""
+_WRITABLE: Final = prefix_of(0)[:1], QUEUE, QUEUE_KEYS, STEP_REPLIES
+"""The keys that an attempt may write: of rows, indexes, histories, timers with their markers, and steps' replies."""
 
 _EXPRESSED: Final = frozenset(
     {

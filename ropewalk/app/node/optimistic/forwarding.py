@@ -20,6 +20,7 @@ from opentelemetry import trace
 
 from ropewalk.app.callables.calls.dispatcher import start_task as start_own_task
 from ropewalk.app.database import messages
+from ropewalk.app.database.transactions.step_replies import run_in
 from ropewalk.app.node.optimistic.attempts import Attempter
 from ropewalk.app.node.optimistic.history import AttemptHistory
 from ropewalk.app.node.optimistic.messages import (
@@ -328,4 +329,4 @@ def _name_in(request: Request, attempter: Attempter) -> str:
         call = messages.STAMPED_CALLS.decode(request.command)
     except (msgspec.DecodeError, UnicodeError):
         return ""
-    return call.name if call.name in attempter.meters and not call.seed else ""
+    return call.name if call.name in attempter.meters and (not call.seed or run_in(call.seed)) else ""
