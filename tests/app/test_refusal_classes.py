@@ -119,3 +119,10 @@ def test_a_process_without_the_class_passes_it_on():
 def test_an_attribute_that_is_too_large_is_left_out():
     error = refusal_from(refusal_json(OutOfStock("x" * ATTRIBUTES_BYTES_MAX, Decimal(1))))
     assert (hasattr(error, "sku"), error.price) == (False, 1)
+
+
+@pytest.mark.parametrize("base", [PermissionError, KeyError, AttributeError, ImportError, StopIteration])
+def test_a_subclass_may_also_be_a_built_in_error(base):
+    cls = type(f"Own{base.__name__}", (Refuse, base), {})
+    error = refusal_from(refusal_json(cls("no", "Not today.")))
+    assert (type(error), str(error)) == (cls, str(cls("no", "Not today.")))

@@ -15,7 +15,7 @@ import traceback
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import cache
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 import msgspec
 
@@ -141,7 +141,10 @@ def _as_subclass(plain: Refuse, subclass: Subclass) -> Refuse:
     if (cls := _defined_class(subclass)) is None:
         vars(plain)[_UNDEFINED] = subclass
         return plain
-    error = Refuse.__new__(cls, *plain.args)
+    # A class that is also an OSError has that one's layout.
+    layout = OSError if issubclass(cls, OSError) else Exception
+    error = cast(Refuse, layout.__new__(cls))
+    BaseException.__init__(error, *plain.args)
     for name, json in subclass.attributes.items():
         # A deploy may have changed or removed the value's class.
         with suppress(Exception):

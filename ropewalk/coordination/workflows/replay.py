@@ -127,6 +127,16 @@ class Workflow(msgspec.Struct, frozen=True):
     source: Callable[..., Any] | None = None
     """The user's function, if `function` only wraps it."""
 
+    def __post_init__(self) -> None:
+        # Now, since a deploy may replace the source file while this code still runs.
+        if self.body:
+            call_sites_of(self.body)
+
+    @property
+    def body(self) -> CodeType | None:
+        """The code of the user's function."""
+        return getattr(inspect.unwrap(self.source or self.function), "__code__", None)
+
     @property
     def __name__(self) -> str:
         return self.name
@@ -267,7 +277,7 @@ class Replay:
         self._last_calls: dict[tuple[str, str, str, bytes], StepRequest] = {}
         """The last step without a key of each function and digest."""
         self._misused: list[StepRequest] = []
-        self._body: CodeType | None = getattr(inspect.unwrap(workflow.source or workflow.function), "__code__", None)
+        self._body = workflow.body
         self._call_sites = call_sites_of(self._body) if self._body else {}
         self._rejected_asks = 0
         self._is_closed = False
