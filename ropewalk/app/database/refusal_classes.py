@@ -15,7 +15,7 @@ import traceback
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import cache
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
@@ -143,7 +143,7 @@ def _as_subclass(plain: Refuse, subclass: Subclass) -> Refuse:
         return plain
     # A class that is also an OSError has that one's layout.
     layout = OSError if issubclass(cls, OSError) else Exception
-    error = cast(Refuse, layout.__new__(cls))
+    error = layout.__new__(cls)
     BaseException.__init__(error, *plain.args)
     for name, json in subclass.attributes.items():
         # A deploy may have changed or removed the value's class.
