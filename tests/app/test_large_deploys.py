@@ -123,7 +123,9 @@ def test_schema_check_converts_each_row_once_and_names_the_calls_that_would_be_r
     with (first := shop()).app.test() as test:
         first.do(filling(first))
         code = negating(lambda x: converted.append(x) or {"x": x}).app.code
-        rehearsal = rehearse(AppCopy("shop", 0, test._machines), code, partitions=1, with_samples=True)
+        rehearsal = rehearse(
+            AppCopy("shop", 0, [test._recovered_app(test._code, 0).machine]), code, partitions=1, with_samples=True
+        )
     start, background, _ = rehearsal.impact
     assert converted == [*range(ROWS)]
     assert start.startswith("The start first checks all rows of Row, for about ")
@@ -169,7 +171,9 @@ def test_schema_check_names_the_commands_that_the_old_release_would_refuse_in_an
                     contracts.converted(arguments, caller)
             except NewerCaller:
                 refused.append(name)
-        impact = rehearse(AppCopy("shop", 0, test._machines), new.app.code, partitions=1).impact
+        impact = rehearse(
+            AppCopy("shop", 0, [test._recovered_app(test._code, 0).machine]), new.app.code, partitions=1
+        ).impact
     assert ", ".join(refused) == expected
     assert "".join(re.findall(r"until the old ones stop: (.*?)\.", "\n".join(impact))) == expected
 

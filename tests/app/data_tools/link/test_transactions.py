@@ -10,6 +10,7 @@ import pytest
 from ropewalk.app.data_tools.link.database import open_database
 from ropewalk.app.data_tools.link.outbox import _DELETE, _DISCARD, _ENTRIES, LinkOutbox, OutboxHead
 from ropewalk.app.data_tools.link.receiver import LinkReceiver
+from ropewalk.errors import Failed
 from tests.app.data_tools.link.conftest import OUTBOX
 from tests.app.data_tools.link.rentals import rentals
 from tests.app.data_tools.link.test_relay import wait_for_calls, wait_until_equal
@@ -87,7 +88,12 @@ def test_mishaps_between_turns_lose_and_repeat_no_call_or_version(team):
                 app.rent.using(key="once" if name in "uv" else None).enqueue_in(team.connection, "", 3)
         until_sync(lambda: len(app.rented()) >= 27 and len([*listed_aside(node)]) == 3, every_s=0.02)
         assert "".join(sorted(app.rented(), key=lambda note: note * note.isupper())) == "abcdefghijklmnopqrstuwxyzHI"
-        assert (versions.call_sync(), app.rows()) == (ascii_lowercase, [[1, "ada"], [3, "z"]])
+        assert versions.call_sync() == ascii_lowercase
+        with pytest.raises(Failed, match="doesn't fit Customer"):
+            app.rows()
+        team("DELETE FROM customer WHERE id = 2")
+        until_sync(lambda: not team(f"TABLE {OUTBOX}"), every_s=0.02)
+        assert app.rows() == [[1, "ada"], [3, "z"]]
 
 
 @pytest.mark.parametrize("atomic", [False, True])
