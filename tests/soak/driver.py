@@ -11,6 +11,7 @@ from random import Random
 from ropewalk import Refuse
 from ropewalk.errors import Failed, NotAccepted, OutcomeUnknown
 from tests.soak import model, untidy
+from tests.soak.copies import Drills, Pins
 from tests.soak.history import check_history
 from tests.soak.mirrors import UsersObjects, mirrors_of
 from tests.soak.nodes import deployed, valid_attempts
@@ -81,6 +82,8 @@ def soak(
         pager = Pager(wait)
         wait(untidy.open_tallies.using(key="tallies").call_sync, model.ACCOUNTS)
         deployment.deploy_migration(wait)
+        pins = Pins(wait)
+        drills = Drills(deployment, folder, wait, pins, partitions)
 
         attempts = []
 
@@ -114,6 +117,7 @@ def soak(
                 if operation.id % COUNTED_EVERY == 0:
                     assert len(set(counts := wait(untidy.counts.call_sync))) == 1, counts
                     pager.try_page()
+                    pins.issue()
                 if operation is outage_at:
                     archive.fail()
                     deployment.kafka.lose_broker()
@@ -144,6 +148,8 @@ def soak(
         for node in deployment.nodes:
             node.rolls_back = False
             node.end()
+        wait(deployment.is_healthy)
+        drills.take_snapshot()
         check_books(deployment, done)
         pager.finish()
         check_tallies(wait, deployment, done)
@@ -153,6 +159,8 @@ def soak(
         check_work_finishes(wait, deployment, done, splits.partitions)
         users_objects.check(model.books_of(done).postings)
         archive.wait_current(wait, deployment)
+        drills.run(done)
+        pins.check(folder)
         archive.check(done, random, processes=nodes * workers)
     return len(done)
 

@@ -24,13 +24,13 @@ from tests.soak.brokers import Brokers
 
 
 class Node:
-    def __init__(self, folder, name, engine, port, options, kafka):
+    def __init__(self, folder, name, engine, port, options, kafka, first_release="first"):
         self.url, self.log = f"https://127.0.0.1:{port}/untidy", folder / f"{name}.log"
         self.audit_url = f"https://127.0.0.1:{port}/audit"
         self.words = ["--engine", engine, "--port", str(port), "--access", str(folder / "access/node")]
         # Each crash is a deploy or a rollback, and the leaders are to have mixed releases.
         self.words += [*options, "--no-lead-on-traffic"]
-        self.kafka = kafka
+        self.kafka, self.first_release = kafka, first_release
         self.exit_codes, self.is_lost, self.rolls_back = [], False, True
         self.start()
 
@@ -38,7 +38,7 @@ class Node:
         apps = "tests.soak.untidy:app", "tests.soak.untidy:audit"
         # The first restart deploys a migration. Each later one is a deploy or a rollback.
         self.release = len(self.exit_codes[1:]) % 2 if self.rolls_back else 1
-        environment = {**os.environ, "UNTIDY_RELEASE": str(self.release) if self.exit_codes else "first"}
+        environment = {**os.environ, "UNTIDY_RELEASE": str(self.release) if self.exit_codes else self.first_release}
         environment["UNTIDY_KAFKA"] = self.kafka.servers
         with self.log.open("ab") as log:
             files, server = [0, log.fileno(), log.fileno()], fork_server(self.log.stem)

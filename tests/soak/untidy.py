@@ -1,6 +1,7 @@
 """An untidy app. Each operation has a fate, which says how its function misbehaves after it has written."""
 
 import asyncio
+import base64
 import html
 import os
 import signal
@@ -47,6 +48,7 @@ SAMPLED_EVERY = 5
 KEPT_EVERY = 3
 FEE = 30
 ZONES = 4
+PIN_PREFIX = "secret-pin-"
 MEMO_IDS = range(2, 2_000, 2)
 """The postings that leave unread signals. They end, so that a long soak run reaches no limit."""
 
@@ -166,6 +168,15 @@ class Tariff:
 
 
 @dataclass
+class Pin:
+    """A secret, and how many of its copies in waiting work have come back intact."""
+
+    id: int
+    text: Annotated[str, Encoded(base64.b85encode, base64.b85decode)]
+    copies: int = 0
+
+
+@dataclass
 class Books:
     balances: dict[int, int]
     postings: dict[int, tuple[int, int]]
@@ -186,7 +197,7 @@ trails, audit_trails = (each.table(Trail, key=("account", "stage")) for each in 
 samples = app.table(Sample, replicated=True)
 statements = app.table(Statement, derived=["total", "version"])
 by_account, by_receipt = postings.index("account", totals=["times"]), postings.unique("receipt")
-tariffs = app.table(Tariff)
+tariffs, pins = app.table(Tariff), app.table(Pin)
 by_zone = tariffs.index("zone", totals=["cents"] if IS_RELEASE_1 else None)
 if IS_RELEASE_1:
     charges.unique("operation", "cents")
@@ -506,3 +517,26 @@ def overdue_command(key: int) -> str:
     store = transaction.view.local if transaction.view else transaction.store
     is_due = (first := queue.first_key(store)) and queue.due_ns_of(first) <= transaction.time_ns
     return queue.ENQUEUED.decode(store.get(first)).call.name if is_due else ""
+
+
+@app.command
+def issue_pin(id: int) -> str:
+    text = pins.add(Pin(id, f"{PIN_PREFIX}{id}")).text
+    count_copy.using(after=timedelta(milliseconds=id % 50)).enqueue(id, text)
+    mail_pin.enqueue(id, text)
+    return text
+
+
+@app.command
+def count_copy(id: int, text: str) -> None:
+    pins[id].copies += text == pins[id].text
+
+
+@app.job(tries=10)
+def mail_pin(id: int, text: str) -> None:
+    assert text == f"{PIN_PREFIX}{id}"
+
+
+@app.query
+def pin_copies() -> dict[int, int]:
+    return {each.id: each.copies for each in pins.all()}
