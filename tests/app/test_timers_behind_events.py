@@ -8,12 +8,14 @@ from datetime import datetime, timedelta
 import pytest
 
 from ropewalk import App
+from ropewalk.app.database.store.overlay import Overlay
 from ropewalk.app.database.store.schema import EVENT_GATE
-from ropewalk.app.database.transactions.event_gate import EventGate, stored_event_gate
+from ropewalk.app.database.transactions.event_gate import EventGate, begin_record, stored_event_gate
 from ropewalk.app.node.background.event_delivery import _AppSubscription
 from ropewalk.errors import NotAccepted
 from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
+from tests.app.node.optimistic import test_followers as followers
 from tests.app.test_event_deadlines import delay_pages
 from tests.runtime.partition.test_leader import seconds_pass
 
@@ -191,3 +193,51 @@ def test_a_source_that_stays_down_or_behind_delays_timers_once(is_down, seconds,
                 assert await site.seconds_until_released(id_) < 5.1
 
     run_virtual(main())
+
+
+def test_commands_that_followers_run_wait_for_an_expired_row_too(monkeypatch):
+    app = App("tallies")
+    rows = app.table(Offer, expires="until")
+
+    @app.command
+    def offer(id: int) -> None:
+        rows.add(Offer(str(id), app.now() + timedelta(seconds=5 if id % 2 else 3_600)))
+
+    @app.command
+    def is_offered(id: int) -> bool:
+        return str(id) in rows
+
+    @app.subscribe("bank", "paid", at="http://127.0.0.1:1")
+    def keep(id: str) -> None:
+        rows[id].until = None
+
+    async def ask(node, request):
+        try:
+            return await followers.alone(node, request)
+        except NotAccepted:
+            return "later"
+
+    async def answers(node):
+        return set(await asyncio.gather(*(ask(node, each) for each in followers.requests_of(is_offered))))
+
+    async def main():
+        async with followers.cluster(*(app.service() for _ in range(3))) as nodes:
+            await followers.together(nodes[1], followers.requests_of(offer))
+            await seconds_pass(10)
+            followers.outcomes()
+            assert await answers(nodes[1]) == {True, "later"}
+            assert followers.outcomes()["valid"]
+            await seconds_pass(60)
+            assert await answers(nodes[1]) == {True, False}
+
+    monkeypatch.setattr("ropewalk.events.subscriptions._connect_and_follow", lambda *_: asyncio.Event().wait())
+    monkeypatch.setattr("ropewalk.app.node.background.event_progress._SILENCE_MAX_S", 60)
+    run_virtual(main())
+
+
+def test_a_timer_that_ends_the_process_runs_first_in_the_next_term():
+    store = Overlay({})
+    assert begin_record(store, 100, [], is_held=False) == 0
+    # The gate lapses, which lets timers pass only from the next record on.
+    assert [begin_record(store, 10**12, None, is_held=False) for _ in range(2)] == [0, None]
+    assert begin_record(store, 10**13, [], is_held=False) == 10**12
