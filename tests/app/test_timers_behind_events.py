@@ -13,6 +13,7 @@ from ropewalk.app.database.store.schema import EVENT_GATE
 from ropewalk.app.database.transactions.event_gate import EventGate, begin_record, stored_event_gate
 from ropewalk.app.node.background.event_delivery import _AppSubscription
 from ropewalk.errors import NotAccepted
+from ropewalk.host.tasks import open_tasks
 from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
 from tests.app.node.optimistic import test_followers as followers
@@ -123,10 +124,11 @@ def test_after_an_outage_a_timely_event_comes_first_and_other_work_goes_on(parti
         delay_pages(monkeypatch, 20)
         async with Site(partitions).after_outage():
             await release_soon.call("cancelled")
-            asking = asyncio.create_task(has_offer.using(deadline_s=120).call("timely"))
-            await seconds_pass(15)
-            assert [await state.call(each) for each in ("cancelled", "unpaid")] == ["released", "held"]
-            assert await asking
+            async with open_tasks() as tasks:
+                asking = tasks.create_task(has_offer.using(deadline_s=120).call("timely"))
+                await seconds_pass(15)
+                assert [await state.call(each) for each in ("cancelled", "unpaid")] == ["released", "held"]
+            assert asking.result()
             await seconds_pass(60)
             assert [await state.call(each) for each in ("timely", "unpaid")] == ["sold", "released"]
             assert [await has_offer.call(each) for each in ("timely", "late", "unpaid")] == [True, False, False]
@@ -224,6 +226,8 @@ def test_commands_that_followers_run_wait_for_an_expired_row_too(monkeypatch):
         async with followers.cluster(*(app.service() for _ in range(3))) as nodes:
             await followers.together(nodes[1], followers.requests_of(offer))
             await seconds_pass(10)
+            # From this batch, the follower learns that the command needs the time.
+            await answers(nodes[1])
             followers.outcomes()
             assert await answers(nodes[1]) == {True, "later"}
             assert followers.outcomes()["valid"]

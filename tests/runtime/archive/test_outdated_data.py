@@ -139,11 +139,11 @@ async def test_a_node_that_joins_a_busy_cluster_is_not_held_however_slowly_it_re
     slow.objects, slow.get = bucket.objects, slow_get
     async with AsyncExitStack() as stack:
         first = await stack.enter_async_context(started(bucket, engine := shared.engine()))
-        load = asyncio.create_task(fill(first, 150))
+        load = (await stack.enter_async_context(asyncio.TaskGroup())).create_task(fill(first, 150))
         nodes = [await stack.enter_async_context(started(slow, shared.engine()))]
-        # A node of 0.10.0 rewrites the record without the stamps.
         await load
         await passed(2)
+        # A node of 0.10.0 rewrites the record without the stamps.
         await update_record(
             engine.identity_register,
             lambda record: record.changing(record.services, lambda each: msgspec.structs.replace(each, stamp=0)),
