@@ -1,6 +1,7 @@
 """A mistake in a workflow's code never undoes a run, but leaves it stuck."""
 
 import asyncio
+import zlib
 from dataclasses import dataclass
 from types import SimpleNamespace
 from typing import Annotated
@@ -10,6 +11,7 @@ import pydantic
 import pytest
 
 from ropewalk import App, Flow, Refuse
+from ropewalk.app import Encoded
 from ropewalk.coordination.workflows.flow import WorkflowUsageError
 from ropewalk.coordination.workflows.state import State, What
 from ropewalk.errors import Failed
@@ -25,6 +27,12 @@ class Room:
 class Suite(pydantic.BaseModel):
     id: int
     guests: Annotated[int, pydantic.Field(le=2)] = 0
+
+
+@dataclass
+class Passport:
+    id: int
+    number: Annotated[str, Encoded(zlib.compress, zlib.decompress)]
 
 
 def hotel(body, **options):
@@ -105,6 +113,19 @@ def test_only_a_business_refusal_of_a_command_undoes_the_run(command, work, stat
     with h.app.test() as test:
         assert view(test, started(h, test)).summary.state is state
     assert ("refund" in h.effects) == (state is State.COMPENSATED)
+
+
+@pytest.mark.parametrize(("guests", "state"), [(1.5, State.STUCK), (3, State.COMPENSATED)])
+def test_a_mistake_undoes_nothing_in_an_app_that_seals_its_refusals(guests, state):
+    async def stored(flow, h):
+        await flow.do(h.charge, undo=h.refund)
+        await flow.do(h.internal)
+
+    h = hotel(stored)
+    h.app.table(Passport)
+    h.work = lambda: h.rooms.add(Room(1, guests))
+    with h.app.test() as test:
+        assert view(test, started(h, test)).summary.state is state
 
 
 def test_a_command_that_is_interrupted_in_its_own_code_undoes_nothing():
