@@ -282,6 +282,20 @@ def test_a_release_changes_a_table_whose_backfill_is_unfinished(fields, entries,
         assert [each.cents for each in third.versions.call_sync(3)] == [400, 900]
 
 
+def test_a_rollback_hides_no_earlier_field_of_the_same_name_from_an_unfinished_backfill(monkeypatch):
+    monkeypatch.setattr(migrations, "BACKFILL_ROWS", 1)
+    memo, options = ("memo", str, ""), {"migrations": [Migration(1, "Order", renamed={"note": "memo"})]}
+    first, second, third = shop(NOTE), shop(memo, options=options), shop(memo, NOTE, options=options)
+    with first.app.test() as test:
+        for id_ in range(6):
+            first.put.call_sync(first.row(id_, note="gift"))
+        begin_deploy(test, second)
+        begin_deploy(test, third)
+        test.restart(second.app)
+        test.restart(third.app)
+        assert test.rows(third.orders) == [third.row(id_, memo="gift") for id_ in range(6)]
+
+
 def test_the_start_checks_the_rows_that_an_unfinished_backfill_has_not_reached(monkeypatch):
     def to_share(cents: int) -> dict:
         return {"cents": 600 // cents}
