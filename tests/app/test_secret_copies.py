@@ -19,7 +19,8 @@ from cryptography.fernet import Fernet, MultiFernet
 from ropewalk import App, Flow, Refuse
 from ropewalk.app import Encoded, Migration
 from ropewalk.app.database.rows import data_keys
-from ropewalk.app.database.store.schema import KEY_RING, KEY_RING_END
+from ropewalk.app.database.store.schema import KEY_RING, KEY_RING_END, QUEUE, QUEUE_END
+from ropewalk.app.database.transactions import key_ring
 from ropewalk.http.server import serving
 from ropewalk.runtime.service.operations import WORKER_RELEASE
 from tests import patient_httpx as httpx
@@ -279,18 +280,33 @@ BOTH = MultiFernet([NEW, OLD])
         [(Encoded(None, OLD.decrypt), ()), (False, ())],
     ],
 )
-def test_a_timer_outlives_the_key_and_the_encoding_that_have_sealed_it(deploys, partitions, new_process):
+def test_waiting_work_outlives_the_key_and_the_encoding_that_have_sealed_it(deploys, partitions, new_process):
     c = clinic()
     with c.app.test(partitions=partitions) as test:
         c.admit.call_sync("ada", SECRET)
-        c.use.call_sync("timer")
+        for place in "timer", "keyed job", "workflow":
+            c.use.call_sync(place)
         test.split(partitions=4)
         for options in deploys:
             new_process()
             test.restart((c := clinic(*options)).app)
             test.advance(minutes=1)
         test.advance(days=2)
-        assert c.got == [TEXT]
+        assert c.got == [TEXT] * 3
+
+
+def test_a_key_that_was_stored_in_the_clear_seals_nothing_again(new_process):
+    c = clinic()
+    with c.app.test() as test:
+        c.admit.call_sync("ada", SECRET)
+        new_process()
+        test.restart(clinic(Encoded(None, OLD.decrypt)).app)
+        test.advance(minutes=1)
+        store = test._partitions[0].machine.store
+        [(stored_key, value)] = store.items(KEY_RING, KEY_RING_END)
+        assert b"$sealed" not in value
+        new_process()
+        assert len(key_ring.renewed_keys(store, c.app.code).keys() - {stored_key}) == 1
 
 
 def test_restarts_add_no_keys(new_process):
@@ -335,8 +351,8 @@ def test_nothing_is_sealed_beside_a_node_of_0_10_and_its_workers_are_refused_aft
                 monkeypatch.setattr(type(node.cluster), "has_previous_release", has_old_node)
                 await c.use.call("timer")
                 polled = await http.post(f"{url}/job-leases", json=poll, headers={WORKER_RELEASE: "0.10"})
-                keys = node.replicas[0].partition.machine.store.items(KEY_RING, KEY_RING_END)
-                outcomes.append((len(list(keys)), polled.status_code))
+                timers = node.replicas[0].partition.machine.store.items(QUEUE, QUEUE_END)
+                outcomes.append((sum(b"$sealed" in row for _, row in timers), polled.status_code))
             return outcomes
 
     assert asyncio.run(main()) == [(0, 200), (1, 409)]

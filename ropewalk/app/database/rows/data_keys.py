@@ -3,7 +3,7 @@
     {"$sealed": "…", "id": "9f2c…", "key": {"$sealed": "Z0FB…", "by": ["clinic:Patient"]}}
 
 So the user's cipher runs once for each key and process. A value carries its key, and any process with the app's code
-can open it. A timer may outlive the user's key, so its partition also stores the key: see `transactions.key_ring`.
+can open it. A value may outlive the user's key, so partitions also store the key: see `transactions.key_ring`.
 
 Promise:    this form is stored. A value is opened as it was sealed, or not at all.
 Checked by: tests/app/test_secret_copies.py

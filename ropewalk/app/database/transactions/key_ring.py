@@ -1,10 +1,11 @@
-"""The keys that have sealed a partition's timers, each under the encodings of the code that has led it last.
+"""The keys of a partition's leaders and of its timers, each under the encodings of the code that has led it last.
 
     v  id      the key after those encodings, and the number of the migration under which it was stored
 
-A timer carries its key too, but under the user's key of its time. Each new leader encodes the stored keys anew, so
-the user can retire an old key, or the encoding itself, while timers wait. A migration begins a new key.
+A sealed value carries its key too, but under the user's key of its time. Each new leader encodes the stored keys
+anew, so the user can retire an old key, or the encoding itself, while timers wait. A migration begins a new key.
 
+Not given:  these keys for a process without a replica, such as a separate worker.
 Checked by: tests/app/test_secret_copies.py
 """
 
@@ -14,6 +15,7 @@ from typing import Final
 
 import msgspec
 
+from ropewalk.app.database.evolution.stamps import AppCode
 from ropewalk.app.database.rows import data_keys
 from ropewalk.app.database.rows.encodings import Encoded, EncodingError
 from ropewalk.app.database.rows.sealed_values import is_sealed, sealed_json
@@ -41,24 +43,25 @@ def new_keys(store: Readable, writes: Mapping[bytes, bytes], migration: int) -> 
     return keys
 
 
-def load_keys(store: Readable, known: Sequence[Encoded]) -> None:
-    """Let this process open all that the stored keys have sealed."""
-    for _, secret, _ in _secrets(store, known):
+def load_keys(store: Readable, code: AppCode) -> None:
+    """Let this process open all that the stored keys have sealed, and seal with one that is current."""
+    for _, secret, stored in _secrets(store, code.encodings):
         data_keys.remember(secret)
+        if stored.migration == code.chain.number:
+            data_keys.adopt(secret, code.encoding_classes)
 
 
-def renewed_keys(
-    store: Readable, known: Sequence[Encoded], classes: tuple[type, ...], migration: int
-) -> dict[bytes, bytes]:
-    """Load the stored keys, and return the writes that store them under the encodings of these classes."""
-    writes = {}
-    for key, secret, stored in _secrets(store, known):
-        data_keys.remember(secret)
-        if stored.migration == migration:
-            data_keys.adopt(secret, classes)
+def renewed_keys(store: Readable, code: AppCode) -> dict[bytes, bytes]:
+    """Load the stored keys, and return the writes that store them and this process's under the code's encodings."""
+    load_keys(store, code)
+    writes, classes = {}, code.encoding_classes
+    if classes and (own := data_keys.current_key(classes)) is not None:
+        writes[KEY_RING + own.id.encode()] = msgspec.msgpack.encode(_StoredKey(own.wrapped, code.chain.number))
+    for key, secret, stored in _secrets(store, code.encodings):
         with suppress(EncodingError):
             wrapped = sealed_json(msgspec.json.encode(secret), data_keys.classes_for_keys(classes))
-            writes[key] = msgspec.msgpack.encode(_StoredKey(wrapped, stored.migration))
+            # A key that was once stored in the clear must never seal again.
+            writes[key] = msgspec.msgpack.encode(_StoredKey(wrapped, stored.migration if is_sealed(wrapped) else -1))
     return writes
 
 
