@@ -12,7 +12,9 @@ from ropewalk import open_engine
 reveal_type(open_engine("memory:"))
 open_engine(1)
 
-from ropewalk import App, Flow
+from dataclasses import dataclass
+
+from ropewalk import App, Flow, Hit
 
 app = App("typed")
 
@@ -40,6 +42,18 @@ def publishing() -> None:
     closed.publish("visits")
     counted.publish("visits", "1")  # type: ignore[arg-type]
     counted.publish("visits")  # type: ignore[call-arg]
+
+
+@dataclass
+class Note:
+    id: int
+    text: str
+    vector: list[float]
+
+
+notes = app.table(Note)
+assert_type(notes.index(words={"text": 1}).find().ranked("a"), list[Hit[Note]])
+assert_type(notes.index(vector="vector", size=1).find().nearest([1.0]), list[Hit[Note]])
 
 
 async def step() -> bytes:

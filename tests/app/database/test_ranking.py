@@ -16,7 +16,7 @@ import numpy as np
 import pytest
 from pydantic import BaseModel
 
-from ropewalk import App, Hit, Refuse
+from ropewalk import App, Flow, Hit, Refuse
 from ropewalk.app.database.rows.ranked_entries import Vectors
 from ropewalk.app.database.transactions import ranking, references, search
 from ropewalk.app.database.transactions.deletions import deletions_of
@@ -405,7 +405,7 @@ def test_a_command_locks_few_rows_of_other_partitions(layout):
     assert max(used) < 100
 
 
-def test_hits_of_models_and_of_tuples_reach_the_caller():
+def test_hits_of_models_and_of_tuples_reach_a_caller_and_a_replayed_workflow():
     class Model(BaseModel):
         id: int
         vector: tuple[float, ...]
@@ -418,9 +418,17 @@ def test_hits_of_models_and_of_tuples_reach_the_caller():
     def similar() -> list[Hit[Model]]:
         return by_meaning.find().nearest((0, 2))
 
+    @app.workflow
+    async def recalled(flow: Flow) -> list[Hit[Model]]:
+        hits = await flow.do(similar)
+        await flow.sleep(60)
+        return hits
+
     with app.test() as test:
         test.put(models, Model(id=1, vector=(3, 4)))
-        assert similar.call_sync() == [Hit(Model(id=1, vector=(3, 4)), pytest.approx(0.8))]
+        run = recalled.start_sync()
+        test.restart()
+        assert similar.call_sync() == run.result_sync() == [Hit(Model(id=1, vector=(3, 4)), pytest.approx(0.8))]
 
 
 @pytest.mark.parametrize(
