@@ -5,11 +5,14 @@ from contextlib import asynccontextmanager, nullcontext
 from datetime import timedelta
 from types import SimpleNamespace
 
+import msgspec
 import pytest
 from fastapi import FastAPI
 
 from ropewalk import App, Flow, Refuse
+from ropewalk.app.database.transactions import inbox, queue
 from ropewalk.core.callers import Caller
+from ropewalk.core.machine import Batch, Received
 from ropewalk.core.mailbox import Retry
 from ropewalk.http.application import Edge
 from tests import patient_httpx as httpx
@@ -156,3 +159,11 @@ def test_another_apps_enqueue_with_other_arguments_under_a_waiting_key_is_a_dead
             test._write(0, note=Retry([number]))
             test.advance(seconds=1)
         assert sent == ["tea", *["mug"] * count]
+
+
+@pytest.mark.parametrize(("version", "is_checked"), [(7, False), (8, True)])
+def test_a_stored_message_has_its_repeat_checked_from_version_8(version, is_checked):
+    stored = b'\xc1I{"command":"send","arguments":{"item":"mug"},"key":"k","stores_key":true,"checks_repeat":true}'
+    row = inbox.inbox_row(Batch(1, 0, [], [Received("shop/0", stored)], version), 0)
+    entry = inbox.ENTRIES.decode(msgspec.msgpack.decode(row.value, type=queue.Enqueued).call.arguments)
+    assert (entry.key, entry.checks_repeat) == ("k", is_checked)

@@ -66,6 +66,16 @@ def test_the_dead_letter_of_an_answer_can_be_retried_once_its_run_has_started(ru
     assert runs.view("order:7").journal[-1].value == 1
 
 
+@pytest.mark.parametrize(("version", "answered"), [(14, "order:k"), (15, "own")])
+def test_a_stored_answer_reaches_its_callers_run_from_version_15(runs, version, answered):
+    runs.version, ids = version, ["order:k", "own"]
+    for id_ in ids:
+        runs.say(m.Start(id_, "order"))
+    stored = {"type": "workflow_answer", "id": "k", "name": "go", "value": 2, "keyed_id": "order:k"}
+    assert not runs.apply([], mail(stored | {"callers_id": "own"})).failures
+    assert [each for each in ids if runs.view(each).journal[-1].value == 2] == [answered]
+
+
 @pytest.mark.parametrize("has_started", [False, True])
 def test_an_answer_over_the_limit_is_a_dead_letter(runs, has_started):
     if has_started:
