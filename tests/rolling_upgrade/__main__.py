@@ -1,6 +1,6 @@
 """Upgrade three nodes in turn under load: python -m tests.rolling_upgrade COMMIT.
 
-COMMIT is that of the previous release. The apps have `edition=2027`, so that 0.9.0 runs them by the same rules.
+COMMIT is that of the previous release.
 Each call goes to two nodes with one key, and some go again after each upgrade. The second node gets SIGKILL.
 Every call must take effect exactly once, and every retry must get the first reply.
 The replicas must agree, also while their releases differ.

@@ -2,7 +2,7 @@
 
 from ropewalk import App
 
-app = App("letters", edition=2027)
+app = App("letters")
 
 
 @app.command

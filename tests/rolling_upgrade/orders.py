@@ -7,7 +7,7 @@ from typing import Any
 
 from ropewalk import App, Flow, Refuse, this_step
 
-app = App("orders", edition=2027)
+app = App("orders")
 
 
 @dataclass

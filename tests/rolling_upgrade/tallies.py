@@ -11,7 +11,7 @@ PARTITIONS = int(os.environ.get("TALLY_PARTITIONS", "1"))
 BY_OWNER = {"partition_by": "owner"} if PARTITIONS > 1 else {}
 KINDS = ("call", "timer", "job", "workflow")
 
-app = App("tallies", partitions=PARTITIONS, edition=2027)
+app = App("tallies", partitions=PARTITIONS)
 
 
 class Tally(BaseModel):
