@@ -77,6 +77,20 @@ def test_a_quotient_is_exact_wherever_it_is_rounded(sql, statement):
     assert sql(statement, 2) == [(rounded(each.amount / 2),) for each in BILLS]
 
 
+@pytest.mark.parametrize(
+    ("statement", "expected"),
+    [
+        ("median(round(amount / 2, 2)) FROM Bill WHERE id < 2", 455.005),
+        ("median(r) FROM (SELECT round(amount / 2, 2) AS r FROM Bill WHERE id < 2)", 455.005),
+        ("quantile_cont(floor(amount / 0.01), 0.25) FROM Bill WHERE id < 2", 91_000.25),
+        ("percentile_cont(0.5) WITHIN GROUP (ORDER BY round(amount / 1, 2)) FROM Bill WHERE id < 2", 910.005),
+        ("round(median(amount / 1), 2) FROM Bill WHERE id < 2", 910.01),
+    ],
+)
+def test_a_median_of_quotients_loses_no_places(sql, statement, expected):
+    assert sql(f"SELECT {statement}") == [(pytest.approx(expected, abs=1e-9),)]
+
+
 def test_an_average_of_integers_rounds_as_in_postgresql(sql):
     assert sql("SELECT round(avg(CASE WHEN id = 0 THEN 2 ELSE 1 END), 2) FROM Bill WHERE id < 200") == [(1.01,)]
 

@@ -42,7 +42,7 @@ _AMBIGUOUS_ZONES: Final = {"ACT", "ART", "AST", "BST", "CST", "ECT", "IST", "NST
 
 _FLOAT_FUNCTIONS: Final = {"product", "fsum", "kahan_sum", "sumkahan"}
 _LIST_AGGREGATES: Final = {"aggregate", "list_aggr", "list_aggregate", "array_aggr", "array_aggregate"}
-_INTERPOLATING_FUNCTIONS: Final = {"median", "quantile_cont", "mad"}
+INTERPOLATING_FUNCTIONS: Final = {"median", "quantile_cont", "mad"}
 _JSON_USES: Final = re.compile(r"->>|json.*|to_json|OPERATOR_IS_(NOT_)?NULL")
 _EQUALITIES: Final = {
     *("COMPARE_EQUAL", "COMPARE_NOTEQUAL", "COMPARE_IN", "COMPARE_NOT_IN"),
@@ -120,7 +120,7 @@ def check_plan(
         elif _is_cast(node):
             if not _is_explicit(node, casts):
                 _check_cast(node)
-        elif name in _INTERPOLATING_FUNCTIONS and children and _type_of(children[0])["id"] == "DECIMAL":
+        elif _interpolates_decimals(node):
             raise InvalidStatement(
                 f"{name}() would cut off places of a decimal. Use quantile_disc(), or cast to DOUBLE."
             )
@@ -136,6 +136,18 @@ def check_casts(plan: Node, tree: Node) -> None:
     for node in nodes_in(plan):
         if "return_type" in node and "expression_class" in node and _is_cast(node) and not _is_explicit(node, casts):
             _check_cast(node)
+
+
+def check_interpolations(plan: Node, places_min: int) -> None:
+    """Raise InvalidStatement if a plan has a median, or its like, of decimals with fewer places."""
+    for node in filter(_interpolates_decimals, nodes_in(plan)):
+        if _type_of(node["children"][0])["type_info"].get("scale", 0) < places_min:
+            raise InvalidStatement(f"{_name_of(node)}() would cut off places of a quotient.")
+
+
+def _interpolates_decimals(node: Node) -> bool:
+    operands = node.get("children") if "return_type" in node and _name_of(node) in INTERPOLATING_FUNCTIONS else None
+    return any(_type_of(each)["id"] == "DECIMAL" for each in (operands or ())[:1])
 
 
 def places_of(value: object) -> int | None:

@@ -19,7 +19,14 @@ from typing import Final, NamedTuple, cast
 import duckdb
 
 from ropewalk.app.database.reports import long_decimals, quotients
-from ropewalk.app.database.reports.checks import LostPlaces, check_casts, check_clock, check_plan, table_names
+from ropewalk.app.database.reports.checks import (
+    LostPlaces,
+    check_casts,
+    check_clock,
+    check_interpolations,
+    check_plan,
+    table_names,
+)
 from ropewalk.app.database.reports.copies import STORAGE_SCHEMA, TableCopy
 from ropewalk.app.database.reports.messages import DIGITS_MAX
 from ropewalk.app.database.reports.parameters import with_literals
@@ -165,8 +172,10 @@ class Preparation:
             exact = self._parser.text_of(quotients.with_divisions(self._parser.tree_of(exact), changes))
         if exact == statement:
             return statement
-        exact = self._parser.text_of(quotients.with_floats_as_text(self._parser, self._parser.tree_of(exact)))
+        tree = quotients.with_floats_as_text(self._parser, self._parser.tree_of(exact))
+        exact = self._parser.text_of(quotients.with_floats_interpolated(self._parser, tree))
         exact = self._widened(exact, lambda each: check_casts(self._plan(each), self._tree(each)))
+        check_interpolations(self._plan(exact), precision.places)
         if _places_in(self._plan(exact)) > max(DIGITS_MAX - precision.digits_min, _places_in(self._plan(statement))):
             raise InvalidStatement("A product of quotients needs more digits.")
         return exact

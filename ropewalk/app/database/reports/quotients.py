@@ -11,6 +11,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from functools import partial
 from typing import Final, NamedTuple
 
+from ropewalk.app.database.reports.checks import INTERPOLATING_FUNCTIONS
 from ropewalk.app.database.reports.messages import DIGITS_MAX
 from ropewalk.app.database.reports.syntax import (
     Node,
@@ -127,6 +128,19 @@ def with_floats_as_text(parser: Parser, tree: Node) -> Node:
         for each in operands
         if function_name(each) in _ROUNDING_FUNCTIONS and "decimal_division" in map(function_name, nodes_in(each))
     ]
+    changed: Node = replaced(tree, dict.fromkeys(map(id, rounded), partial(parser.expression, "CAST(_0 AS DOUBLE)")))
+    return changed
+
+
+def with_floats_interpolated(parser: Parser, tree: Node) -> Node:
+    """Return a tree in which a median takes rounded quotients as floats again. That of decimals has their places."""
+
+    def is_rounded_quotient(operand: Node) -> bool:
+        names = {*map(function_name, with_sources(tree, [operand], nodes_in))}
+        return "decimal_division" in names and not names.isdisjoint(_ROUNDING_FUNCTIONS)
+
+    calls = [each for each in nodes_in(tree) if function_name(each) in INTERPOLATING_FUNCTIONS]
+    rounded = [each for call in calls for each in arguments_of(call)[:1] if is_rounded_quotient(each)]
     changed: Node = replaced(tree, dict.fromkeys(map(id, rounded), partial(parser.expression, "CAST(_0 AS DOUBLE)")))
     return changed
 

@@ -71,7 +71,11 @@ def _check_orders(tree: Node, columns: Collection[tuple[str, str, TextNumbers]])
     named = {name.lower() for node in nodes for name in node.get("column_names", ())}
     is_walked = any(function_name(node) in ("json_each", "json_tree") for node in nodes)
     ordered = with_sources(tree, [each for node in nodes for each in _ordered_operands(node)], _passed_values)
-    values = [each for each in ordered if column_name(each) or _extraction_operands(each)]
+    # The columns that these name are among the `ordered`, and may have a cast.
+    aliases = {id(each) for node in nodes for each in _aliases_in_order(node)}
+    values = [
+        each for each in ordered if id(each) not in aliases and (column_name(each) or _extraction_operands(each))
+    ]
     # A column may have many members, and a statement names few.
     texts = " ".join(each["literal"].get("text", "") for each in nodes if each.get("class") == "CONSTANT").lower()
     for table, column, numbers in columns:
@@ -85,6 +89,15 @@ def _check_orders(tree: Node, columns: Collection[tuple[str, str, TextNumbers]])
                 f"`{numbers.name}` in {table} {numbers.reason}, so SQL would order it as text, with 10 before 9. "
                 "Say how to read it, as in TRY_CAST(… AS DOUBLE) or CAST(… AS TEXT)."
             )
+
+
+def _aliases_in_order(query: Node) -> Iterator[Node]:
+    """Yield the names in a query's ORDER BY that mean a column of its result, and not that of a table."""
+    aliases = {each["alias"].lower() for each in next(select_lists(query), [])}
+    for modifier in query.get("modifiers", ()):
+        for each in (order["expression"] for order in modifier.get("orders", ())):
+            if len(each.get("column_names", ())) == 1 and column_name(each) in aliases:
+                yield each
 
 
 def _ordered_operands(node: Node) -> Iterator[Node]:
