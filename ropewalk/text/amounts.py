@@ -1,6 +1,7 @@
 """Amounts of money as spreadsheets show them: a number with a currency, and with an accountant's minus.
 
     "$1,234.50"  "1.234,50 €"  "CHF 1'234.50"           the currency, and the number
+    "$19.99 USD"                                        a sign and a code, as shops show prices
     "-$12.50"  "$-12.50"  "($12.50)"  "12,50- €"        negative
     "12,- €"  "CHF 12.-"                                twelve: this dash stands for no cents
     "$ -"                                               zero
@@ -17,6 +18,7 @@ _SCALES: Final = "TSD|MIO|MIL|MLN|MRD|MLD|BIL|BLN|PCT"
 CURRENCY: Final = re.compile(rf"(?!{_SCALES})[A-Z]{{3}}|[A-Z]{{0,2}}[$€£¥￥₹₩₺₽₴₫₦₱฿₪]|kr\.?|zł|Kč|Fr\.|Ft|lei")
 """A currency's sign or code."""
 
+_CODE: Final = re.compile("[A-Z]{3}")
 _MINUS: Final = r"[-\u2212]"
 _AMOUNT: Final = re.compile(
     rf"(?P<sign>{_MINUS}|\+)?(?P<before>{CURRENCY.pattern})?(?P<inner_sign>{_MINUS})?"
@@ -42,9 +44,12 @@ def split_amount(text: str) -> AmountText:
     plain = _NO_CENTS.sub("", _OUTER_SPACE.sub("", " ".join(text.split())))
     bracketed = _BRACKETED.fullmatch(plain)
     parts = _AMOUNT.fullmatch("".join(bracketed.groups()) if bracketed else plain)
-    if parts is None or (parts["before"] and parts["after"]):
+    if parts is None:
         return AmountText(text)
-    currency = parts["before"] or parts["after"] or ""
+    before, after = parts["before"] or "", parts["after"] or ""
+    if before and after and (_CODE.fullmatch(before) or not _CODE.fullmatch(after)):
+        return AmountText(text)
+    currency = f"{before} {after}".strip()
     signs = [each for each in (bracketed, *parts.group("sign", "inner_sign", "last_sign")) if each]
     if len(signs) > 1:
         return AmountText(text)

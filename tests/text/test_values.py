@@ -67,7 +67,7 @@ def test_a_date_that_lacks_a_part_is_refused(text: str) -> None:
         ("1.200,- €", "1.200,", "€"), ("-12,--", "-12,", ""),
         ("-$12.50", "-12.50", "$"), ("US$ -12.50", "-12.50", "US$"), ("($12.50)", "-12.50", "$"),
         ("$ (12.50)", "-12.50", "$"), ("12,50- €", "-12,50", "€"), ("(12.50)", "-12.50", ""), ("+5 kr.", "5", "kr."),
-        (" $ -   ", "0", "$"), ("- €", "0", "€"),
+        (" $ -   ", "0", "$"), ("- €", "0", "€"), ("$19.99 USD", "19.99", "$ USD"),
     ],
 )  # fmt: skip
 def test_an_amount_is_read_as_spreadsheets_show_it(text: str, number: str, currency: str) -> None:
@@ -75,7 +75,8 @@ def test_an_amount_is_read_as_spreadsheets_show_it(text: str, number: str, curre
 
 
 @pytest.mark.parametrize(
-    "text", ["$5 €", "(-5)", "-5-", "(5", "2.5 MIO", "5 CR", "5%", "$", "-", "EUR", "(1)2", "1e3"]
+    "text",
+    ["$5 €", "EUR 5 USD", "$5 MIO", "(-5)", "-5-", "(5", "2.5 MIO", "5 CR", "5%", "$", "-", "EUR", "(1)2", "1e3"],
 )
 def test_other_text_is_no_amount(text: str) -> None:
     assert split_amount(text) == (text, "")
