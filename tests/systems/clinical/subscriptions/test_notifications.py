@@ -297,6 +297,13 @@ async def test_an_import_neither_starts_nor_stops_a_subscription() -> None:
         assert await site.keys("Subscription?status=active") == ["Subscription/s"]
 
 
+def test_a_stored_cursor_keeps_the_clock_of_its_rejected_files() -> None:
+    stored = bytes.fromhex(
+        "84a5616674657207a5636c6f636b81a56e6f72746805a872656a656374656490ab66696c65735f616674657281a56e6f72746802"
+    )
+    assert decode_value(stored, NotifiedCursor) == NotifiedCursor(7, {"north": 5}, files_after={"north": 2})
+
+
 async def test_a_stored_registration_opens_and_the_registry_is_bounded() -> None:
     stored = decode_value((Path(__file__).parent / "registration-1.msgpack").read_bytes(), Registration)
     assert (stored.owner.name, stored.terms.criteria, stored.cursor) == (

@@ -118,3 +118,12 @@ def test_a_deleted_file_is_no_candidate():
     town.at("2027-06-01 09:00")
     assert town.machine.processing.state.files.find(0) is None
     assert warned(town, invoices("C", "INV-3")) == warned(town, invoices("D", "INV-1")) == []
+
+
+def test_the_stored_row_of_a_batch_that_has_lost_its_fingerprint_stays():
+    town = opened()
+    warned(town, invoices("A", "INV-1"))
+    warned(town, invoices("B", "INV-2"))
+    archive = town.machine.processing.state.files.repeats._archive
+    key = bytes.fromhex("1c11c4dc40016239e3bfd406150668a846")
+    assert archive.get(key) == bytes.fromhex("00000000000000000000000000000000")
