@@ -8,13 +8,18 @@ from contextlib import suppress
 from datetime import timedelta
 from decimal import Decimal
 from functools import partial
+from pathlib import Path
 
 import pytest
 
 from ropewalk import App, Flow, Refuse, this_step
 from ropewalk.app import AppUsageError
 from ropewalk.app.database.limits import STEP_THREADS_MAX
+from ropewalk.app.node.background.steps import definitions_of
 from ropewalk.coordination.workflows.flow import WorkflowUsageError
+from ropewalk.coordination.workflows.replay import replayed
+from ropewalk.coordination.workflows.state import Entry
+from ropewalk.core.codec import decode_value
 from ropewalk.errors import Failed, Rejected
 from tests.waiting import until_sync
 
@@ -328,6 +333,43 @@ def test_the_undo_of_a_parallel_step_knows_its_key():
     with pytest.raises(Refuse):
         result_of(body)
     assert [undoes == f"order:7/{key}" for undoes, key in undone] == [True, True]
+
+
+def test_the_keys_of_a_parallel_job_and_of_its_undo_do_not_pass_to_another_item():
+    def keys_for(*items):
+        async def body(flow):
+            await asyncio.gather(*(flow.do(charge, each, undo=refund) for each in items))
+            raise Refuse("no")
+
+        (app, order, _), charged, refunded = app_with(body), {}, {}
+
+        @app.job
+        def charge(item: str) -> None:
+            charged[item] = this_step().key
+
+        @app.job
+        def refund(item: str) -> None:
+            refunded[item] = this_step().key, this_step().undoes
+
+        with app.test(), pytest.raises(Refuse):
+            order.call_sync()
+        assert {item: undoes for item, (_, undoes) in refunded.items()} == charged
+        # Only the run's incarnation and the undo's serial differ between two tests.
+        return {(key.count("/undo"), key.split("/")[-1]) for item in items[1:] for key in refunded[item]}
+
+    assert len(keys := keys_for("a", "b", "c")) == 4
+    assert keys.isdisjoint(keys_for("a", "c", "b"))
+
+
+def test_the_stored_journal_of_parallel_steps_goes_on():
+    entries = decode_value((Path(__file__).parent / "parallel-steps-15.msgpack").read_bytes(), list[Entry])
+    assert {each.step for each in entries} >= {"sleep#task2", "key_for#task1", "key_for#task1.1"}
+    _, order, _ = app_with(branches(1, 9))
+    replay = replayed("order:7", definitions_of(order.code)["order"], entries)
+    replay.check_changes()
+    waiting = [name for name, ask in replay.asked.items() if ask.ended is None]
+    replay.close()
+    assert (replay.misfit, waiting) == ("", ["sleep#task2"])
 
 
 def test_as_completed_starts_a_list_in_its_order():

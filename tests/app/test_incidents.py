@@ -2,11 +2,16 @@
 
 import asyncio
 import time
+from pathlib import Path
 
 import pytest
 
 from ropewalk import App, Flow, Refuse, this_step
 from ropewalk.coordination.workflows import client, incidents
+from ropewalk.coordination.workflows.messages import Answer, DiscardIncidents
+from ropewalk.coordination.workflows.state import Value
+from ropewalk.core.codec import decode_value
+from ropewalk.core.keyed import Applied
 from ropewalk.errors import Rejected
 from ropewalk.http.builtin_routes.dead_letter_routes import RetryAside, retry_aside
 from ropewalk.storage.local.memory import MemoryEngine
@@ -111,6 +116,16 @@ def test_a_run_keeps_all_its_incidents_in_order_and_earlier_logs_the_first(monke
         assert [each.value for each in kept(test)] == list(range(1, count + 1))
         discard_incidents(test, "checkout:7")
         assert kept(test) == []
+
+
+def test_stored_incidents_beyond_the_first_hundred_are_listed_found_again_and_discarded():
+    """The sample has the answers 0 to 101 of a caller, and 102 of a command."""
+    state = decode_value((Path(__file__).parent / "incidents-15.msgpack").read_bytes(), dict[str, Value])
+    last = incidents.listed(state, after="checkout:7/99/checkout:7")
+    assert sorted(each.value for each in last) == [100, 101, 102]
+    repeat = incidents.with_answer(state, Applied(None), Answer("checkout:7", "paid", 101), "Late.", 10**18)
+    assert repeat.writes.keys() <= state.keys()
+    assert incidents.discard(state, DiscardIncidents("checkout:7", [each.cursor for each in last])).reply == 3
 
 
 @pytest.mark.anyio

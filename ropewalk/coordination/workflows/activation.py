@@ -44,6 +44,7 @@ from ropewalk.coordination.workflows.flow import (
     Function,
     GaveUp,
     Step,
+    StepContext,
     StepIdentity,
     UndoneStep,
     WorkflowUsageError,
@@ -752,6 +753,11 @@ class _Run:
             serial = self._next_serial() if ask.has_failed_job else 0
             if receipts := self._replay.receipts.get((ask.name, False)):
                 target = target.with_options(receipts=receipts)
+            if target.options.context and (suffix := _key_suffix(ask)):
+                context = msgspec.structs.replace(
+                    decode_value(target.options.context, StepContext), key_suffix=suffix
+                )
+                target = target.with_options(context=encode_value(context))
             note(What.ENQUEUED, job=_job_of(ask, target), value=value, why="" if value else undo_mark, serial=serial)
         else:
             note(
@@ -924,11 +930,12 @@ class _Run:
         return key_prefix(self._id, self._replay.terms, ask.name, self._activation.run_number)
 
     def _key_of(self, ask: StepRequest) -> str:
-        """Return the key that a step has had. That of an app's job or child is its id."""
+        """Return the key that a step has had. That of an app's job or child comes from its id."""
         function, incarnation = cast(Do, ask.what).function, self._incarnation or self._activation.began_ns
         match function.target if isinstance(function, Call) and self._workflow.terms else None:
-            case Enqueue():
-                return job_id(self._id, incarnation, f"step/{self._marked(ask)}")
+            case Enqueue() as job:
+                suffix = _key_suffix(ask) if job.options.context else ""
+                return job_id(self._id, incarnation, f"step/{self._marked(ask)}") + suffix
             case Child():
                 return child_id(self._id, incarnation, self._marked(ask))
         return f"{self._key_prefix(ask)}/{self._marked(ask)}{_key_suffix(ask)}"
@@ -1079,8 +1086,9 @@ class _Run:
             if isinstance(function := cast(Do, ask.what).function, Call):
                 result = (as_json(ask.done.value), ask.done.value_stamp) if ask.done else (b"", b"")
                 undone = UndoneStep(
-                    self._key_of(ask), function.module, function.name, *result, self._replay.input_digest
-                )
+                    self._key_of(ask), function.module, function.name, *result, self._replay.input_digest,
+                    _key_suffix(ask),
+                )  # fmt: skip
                 job = job.with_options(context=encode_value(undone))
             if receipts := self._replay.receipts.get(key):
                 job = job.with_options(receipts=receipts)

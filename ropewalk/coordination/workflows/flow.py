@@ -333,6 +333,18 @@ class StepIdentity(msgspec.Struct, frozen=True, gc=False):
     is_undo: bool = False
 
 
+class StepContext(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
+    """The `context` of a step's job: its workflow's queue, and its run's number and `Replay.input_digest`.
+
+    The job's `this_step().key` ends with `key_suffix`.
+    """
+
+    queue: str
+    run_number: int
+    input_digest: bytes = b""
+    key_suffix: str = ""
+
+
 class UndoneStep(msgspec.Struct, frozen=True, gc=False):
     """The `context` of an undo's job: its step's key and function, and that step's result as JSON, if it has one."""
 
@@ -342,6 +354,7 @@ class UndoneStep(msgspec.Struct, frozen=True, gc=False):
     result: bytes
     stamp: bytes
     input_digest: bytes = b""
+    key_suffix: str = ""
 
 
 class Step(msgspec.Struct, frozen=True):

@@ -42,14 +42,6 @@ _SERIALS: Final = itertools.count(1)
 _LISTS: Final = msgspec.json.Decoder(tuple[msgspec.Raw])
 
 
-class StepContext(msgspec.Struct, frozen=True, gc=False):
-    """The `context` of a step's job: its workflow's queue, and its run's number and `Replay.input_digest`."""
-
-    queue: str
-    run_number: int
-    input_digest: bytes = b""
-
-
 class StreamWriter:
     """The writer for a function with this `name` and these `results`. `first` is its first write, without items.
 
