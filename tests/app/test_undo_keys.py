@@ -1,4 +1,4 @@
-"""An undo has its own idempotency key, unless its run began without."""
+"""An undo has its own idempotency key, also in a run that began without."""
 
 import pytest
 
@@ -29,7 +29,7 @@ def order_with(keys):
 
 
 @pytest.mark.parametrize("is_old", [False, True])
-def test_an_app_s_undo_has_its_own_key_in_new_runs(is_old, monkeypatch):
+def test_an_app_s_undo_has_its_own_key(is_old, monkeypatch):
     app, keys = App("shop"), []
     order = app.workflow(order_with(keys))
     with app.test() as test:
@@ -40,11 +40,11 @@ def test_an_app_s_undo_has_its_own_key_in_new_runs(is_old, monkeypatch):
         test.restart()
         test.advance(hours=1)
     step, undo, retry = keys
-    assert (step == undo, undo == retry) == (is_old, True)
+    assert (step == undo, undo == retry) == (False, True)
 
 
-@pytest.mark.parametrize(("is_old", "key"), [(False, "o/undo:charge"), (True, "o/charge")])
-def test_a_service_s_undo_has_its_own_key_in_new_runs(is_old, key, monkeypatch):
+@pytest.mark.parametrize("is_old", [False, True])
+def test_a_service_s_undo_has_its_own_key(is_old, monkeypatch):
     async def main():
         service = with_workflows(seats, order)
         async with open_node(service, MemoryEngine(), clock_ns=virtual_loop().now_ns, check=False) as node:
@@ -58,4 +58,4 @@ def test_a_service_s_undo_has_its_own_key_in_new_runs(is_old, key, monkeypatch):
     keys = []
     order = order_with(keys)
     run_virtual(main())
-    assert keys[:2] == ["o/charge", key]
+    assert keys[:2] == ["o/charge", "o/undo:charge"]
