@@ -39,6 +39,12 @@ def rounded(number, unit="0.01", rule=ROUND_HALF_UP):
         ("round(-amount / 2, 2)", lambda a: rounded(-a / 2)),
         ("round(amount * 19 / 100, 2)", lambda a: rounded(a * 19 / 100)),
         ("round(amount / 100 * 15, 2)", lambda a: rounded(a * 15 / 100)),
+        ("round(amount / 30 * 15, 2)", lambda a: rounded(a / 2)),
+        ("round(5 * (amount / 30) * 3, 2)", lambda a: rounded(a / 2)),
+        ("floor(amount / 3 * 300)", lambda a: float(a * 100)),
+        ("ceil(amount / 0.03 * (id - id + 3))", lambda a: float(a * 100)),
+        ("amount / 3 * 3 = amount", lambda _: True),
+        ("round(cents / 7 * 7 + amount / 3 * 0)", lambda a: float(int(a * 100) // 7 * 7)),
         ("round(amount / 4 / 0.5, 2)", lambda a: rounded(a / 2)),
         ("round((amount / 4) * (8.0 / 4), 2)", lambda a: rounded(a / 2)),
         ("round(cents / 200.0, 2)", lambda a: rounded(a / 2)),
@@ -68,6 +74,8 @@ def test_each_row_gets_the_exact_result_in_its_usual_type(sql, expression, exact
         "WITH t(id, half) AS (SELECT id, amount / ? FROM Bill) SELECT round(half, 2) FROM t ORDER BY id",
         "SELECT r FROM (SELECT id, amount / ? AS half, round(half, 2) AS r FROM Bill) ORDER BY id",
         "SELECT round(amount / $1, 2) FROM Bill GROUP BY amount / $1 ORDER BY min(id)",
+        "SELECT round(amount / $1 * 1, 2) FROM Bill GROUP BY amount / $1 ORDER BY min(id)",
+        "SELECT round(sum(amount) / 6 * (? + 1), 2) AS r FROM Bill GROUP BY id ORDER BY id",
         "SELECT round(sum(amount) / ?, 2) FROM Bill GROUP BY id HAVING avg(amount) > 1 ORDER BY id",
         """SELECT round(h, 2) FROM (SELECT id, amount / $1 AS h FROM Bill WHERE id < 9
            UNION ALL SELECT id, amount * 1.000 / $1 FROM Bill WHERE id >= 9) ORDER BY id""",
@@ -89,6 +97,10 @@ def test_a_quotient_is_exact_wherever_it_is_rounded(sql, statement):
 )
 def test_a_median_of_quotients_loses_no_places(sql, statement, expected):
     assert sql(f"SELECT {statement}") == [(pytest.approx(expected, abs=1e-9),)]
+
+
+def test_parameters_keep_their_places_when_a_factor_moves_before_its_divisor(sql):
+    assert sql("SELECT round(amount / ? * ?, 2) FROM Bill WHERE id = ?", 30, 15, 3) == [(455.02,)]
 
 
 def test_an_average_of_integers_rounds_as_in_postgresql(sql):

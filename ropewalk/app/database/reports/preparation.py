@@ -108,7 +108,8 @@ class Preparation:
         statement = self._widened(self._with_divided_intervals(statement), self._check)
         for precision in quotients.PRECISIONS:
             with suppress(InvalidStatement):
-                return Prepared(self._with_exact_quotients(statement, precision), statement)
+                exact = self._with_exact_quotients(statement, precision)
+                return Prepared(self._divided_last(statement, exact, precision), statement)
         return Prepared(statement, statement)
 
     def _tables_of(self, tree: Node) -> list[TableCopy]:
@@ -154,6 +155,24 @@ class Preparation:
             except InvalidStatement:
                 break
         raise cast(LostPlaces, loss)
+
+    def _divided_last(self, statement: str, exact: str, precision: quotients.Precision) -> str:
+        """Return a statement that multiplies before it divides, or else `exact`, if fewer quotients would be so."""
+        if exact == statement:
+            return exact
+        tree, checked = self._parser.tree_of(statement), self._tree(statement)
+        numbers = quotients.rounded_quotients(checked)
+        if quotients.with_factors_first(tree, numbers) == tree:
+            return exact
+        # A group may have the quotient without its factor, and a factor may be a float.
+        with suppress(InvalidStatement):
+            plan = self._plan_of(self._parser.text_of(quotients.with_marked_operands(self._parser, checked)))
+            changes, _ = quotients.exact_divisions(self._parser, checked, plan, numbers, precision)
+            reordered = self._parser.text_of(quotients.with_factors_first(tree, changes))
+            reordered = self._with_exact_quotients(reordered, precision)
+            if quotients.count_exact(self._tree(reordered)) == quotients.count_exact(self._tree(exact)):
+                return reordered
+        return exact
 
     def _with_exact_quotients(self, statement: str, precision: quotients.Precision) -> str:
         """Return a statement without rounded floats. Raises InvalidStatement if the precision doesn't fit."""

@@ -9,6 +9,7 @@ Checked by: tests/app/reports/test_quotients.py
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from functools import partial
+from itertools import permutations
 from typing import Final, NamedTuple
 
 from ropewalk.app.database.reports.checks import INTERPOLATING_FUNCTIONS
@@ -118,6 +119,33 @@ def with_divisions(tree: Node, changes: Mapping[int, Callable[[Node], Node]]) ->
     quotients = _quotients(tree)
     changed: Node = replaced(tree, {id(quotients[number]): change for number, change in changes.items()})
     return changed
+
+
+def with_factors_first(tree: Node, numbers: Iterable[int]) -> Node:
+    """Return a tree in which the factors of some divisions multiply their dividends. `10.0 / 3 * 3` is then 10."""
+    quotients = _quotients(tree)
+    divisions = {id(quotients[number]) for number in numbers if function_name(quotients[number]) == "//"}
+
+    def divided_last(place: int, product: Node) -> Node:
+        operands = arguments_of(product)
+        dividend, divisor = arguments_of(division := operands[place])
+        dividend = with_arguments(product, [dividend, operands[1 - place]]) | {"alias": ""}
+        return with_arguments(division, [dividend, divisor])
+
+    changes = {}
+    # Inner products come first, since each becomes a division.
+    for product in reversed([each for each in nodes_in(tree) if function_name(each) == "*"]):
+        for place, (operand, factor) in enumerate(permutations(arguments_of(product), 2)):
+            if id(operand) in divisions and not _quotients(factor):
+                divisions.add(id(product))
+                changes[id(product)] = partial(divided_last, place)
+    changed: Node = replaced(tree, changes)
+    return changed
+
+
+def count_exact(tree: Node) -> int:
+    """Return the number of a tree's exact quotients."""
+    return sum(function_name(each) == "decimal_division" for each in nodes_in(tree))
 
 
 def with_floats_as_text(parser: Parser, tree: Node) -> Node:
