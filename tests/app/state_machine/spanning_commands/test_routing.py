@@ -281,7 +281,7 @@ def test_stored_rules_and_inquiries_keep_their_format():
 
 def test_a_retry_meets_its_reply_if_partition_by_is_removed_from_data_without_stored_rules(monkeypatch):
     old, new = ledger("target"), ledger()
-    monkeypatch.setattr(retries, "ROUTES", b"v")
+    monkeypatch.setattr(retries, "ROUTES", b"u-elsewhere")
     with old.app.test(partitions=4) as test:
         pay_all(old)
         monkeypatch.undo()
