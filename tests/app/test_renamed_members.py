@@ -138,6 +138,9 @@ def test_stored_marks_and_doubts_keep_their_meaning():
     assert not check((present, 1), ('["seen","teller","sold","","gratuity"]', 1)).renamed(RENAMED)
     assert not check((present, 2)).renamed(RENAMED)
     assert check((present, 2), ('["replaced","teller","sold","tip","gratuity"]', 1)).renamed(RENAMED)
+    for marks, is_renamed in ([], True), ([('["begun_late","teller"]', 1)], False):
+        (begun := check(*marks)).renamed(TIPPED)
+        assert bool(begun.renamed(RENAMED)) == is_renamed
     stored = (
         b'{"$doubts":{"lost":{"tip":"gratuity"},"converted":[2],"unconverted":[1],"awaits":["a","b","AQ=="]},"id":1}'
     )
