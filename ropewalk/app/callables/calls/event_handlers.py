@@ -29,7 +29,7 @@ from ropewalk.app.database.evolution.conversion import EVENT, Loader, convert
 from ropewalk.app.database.evolution.labels import VALIDATED
 from ropewalk.app.database.evolution.missed_changes import Deploy
 from ropewalk.app.database.evolution.stamps import TOO_MANY_TYPES, AppCode, AppStamp, Declared, Stamp, decoded
-from ropewalk.app.database.key_placement.routing import hinted_rule
+from ropewalk.app.database.key_placement.routing import hinted_rule, key_of_text
 from ropewalk.app.database.messages import Call
 from ropewalk.app.database.rows.codec import TAG_BYTES
 from ropewalk.app.database.rows.codecs import to_json
@@ -146,6 +146,14 @@ def handlers_by_event(code: Subscriber) -> dict[tuple[str, str], tuple[str, Hand
     return {event: (name, each) for name, each in (later | handler_contracts(code)).items() for event in each.events}
 
 
+def sources_routed_by_text(code: Subscriber) -> set[str]:
+    """Return the sources whose handlers take the subject in different types, and so would give it different keys."""
+    types: dict[str, set[type]] = {}
+    for (source, _), (_, handler) in code.derived[handlers_by_event, code].items():
+        types.setdefault(source, set()).add(handler.rule.key_type)
+    return {source for source, each in types.items() if len(each) > 1}
+
+
 def is_deployed_by(code: Subscriber, release: bytes) -> bool:
     """Return True if this code is a release, or was first deployed before it."""
     return release == code.release or code.is_newer(release, None)
@@ -179,8 +187,9 @@ def message_for(
             values[positional[0]] = int(event.subject)
     arguments = to_json(values)
     seed = with_time(seed or checksum(to_json((event.log, event.number, event.time_ns))), event.time_ns)
-    key, arguments = rule.key_of(arguments), with_doubts(arguments, doubts)
-    return InboxEntry(command, msgspec.Raw(arguments), key, seed=seed, stamp=stamp).encoded()
+    is_by_text = source in code.derived[sources_routed_by_text, code]
+    key = key_of_text(event.subject) if is_by_text else rule.key_of(arguments)
+    return InboxEntry(command, msgspec.Raw(with_doubts(arguments, doubts)), key, seed=seed, stamp=stamp).encoded()
 
 
 def _encoding_classes_of(code: Subscriber, command: str) -> list[type]:

@@ -35,7 +35,7 @@ from ropewalk.app.callables.calls.functions import Command, Function
 from ropewalk.app.callables.calls.member_check import MarkLog, MemberCheck
 from ropewalk.app.database.evolution.chain import Unconvertible
 from ropewalk.app.database.evolution.stamps import Declared
-from ropewalk.app.database.key_placement.routing import RoutingRule, hinted_rule
+from ropewalk.app.database.key_placement.routing import RoutingRule, hinted_rule, key_of_text
 from ropewalk.app.database.limits import KAFKA_MESSAGE_BYTES_MAX, NESTING_MAX
 from ropewalk.app.database.messages import Call
 from ropewalk.app.database.rows.layouts import alternatives
@@ -198,6 +198,9 @@ class MessageRouter:
             for kind, handler in source.handlers.items()
         }
         self._other = self._readers.get(ANY_KIND.encode())
+        forms = [each.form for each in self._readers.values()]
+        self.routes_by_text = len({(each.rule.key_type, each.has_int_key, each.has_binary_key) for each in forms}) > 1
+        """True if the handlers take the key in different types, and so would route it differently."""
         self.unseen_kinds = {kind for kind in self._readers if kind}
         """The kinds that have a handler, and have had no message."""
         self.skipped: Counter[bytes] = Counter()
@@ -240,10 +243,12 @@ class MessageRouter:
             reader = reader or next(iter(self._readers.values()))
             problem = problem or f"It lacks the header {headers.TYPE}, and all handlers name kinds."
             arguments = self._unreadable(message, problem)
-        if self._topic.ordered_by == "key":
-            lane = reader.form.rule.key_of(arguments)
-        else:
+        if self._topic.ordered_by != "key":
             lane = encode_key(f"{self._topic.label}/{message.partition}").hex()
+        elif self.routes_by_text:
+            lane = key_of_text(None if message.key is None else message.key.decode(errors="backslashreplace"))
+        else:
+            lane = reader.form.rule.key_of(arguments)
         seed = with_time(self._identity_of(message), time_ns)
         if awaited is not None:
             arguments = with_doubts(arguments, Doubts(awaits=(awaited.alias, awaited.kind, awaited.after)))

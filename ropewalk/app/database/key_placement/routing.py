@@ -67,10 +67,23 @@ class RoutingRule(msgspec.Struct, frozen=True, array_like=True, dict=True):
         except INVALID:
             return ""
 
+    @property
+    def key_type(self) -> type:
+        """The type in which the rule reads its value."""
+        return _TYPES.get(self.kind, str)
+
     @cached_property
     def _decode(self) -> Callable[[bytes], Any]:
-        fields = [("value", _TYPES.get(self.kind, str))]
+        fields = [("value", self.key_type)]
         return msgspec.json.Decoder(msgspec.defstruct("Key", fields, rename={"value": self.parameter})).decode
+
+
+_TEXT_RULE: Final = RoutingRule("text", "str")
+
+
+def key_of_text(text: str | None) -> str:
+    """Return the partition key that a rule gives an argument of type `str | None`."""
+    return _TEXT_RULE.key_of(msgspec.json.encode({_TEXT_RULE.parameter: text}))
 
 
 def hinted_rule(parameter: str, codec: Codec, default: object) -> RoutingRule:

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, cast
 
-from ropewalk.app.callables.calls.event_handlers import AnnouncedHandler, message_for
+from ropewalk.app.callables.calls.event_handlers import AnnouncedHandler, message_for, sources_routed_by_text
 from ropewalk.app.callables.calls.rerouting import active_partitions
 from ropewalk.app.callables.registry import Registry
 from ropewalk.app.database.store.schema import QUEUE, QUEUE_END
@@ -22,6 +22,7 @@ from ropewalk.app.database.transactions.inbox import ENTRIES, INBOX, ORDERED
 from ropewalk.app.node.background.event_progress import EventProgress, tracking_progress
 from ropewalk.app.node.background.field_check import doubts_of
 from ropewalk.app.node.background.handler_announcements import announced_handlers
+from ropewalk.app.node.background.held_routes import HeldRoutes
 from ropewalk.app.node.background.signal_backpressure import SignalBackpressure
 from ropewalk.app.node.background.source_check import SourceCheck
 from ropewalk.app.state_machine.followed_tables.messages import LINK_STEP, is_linked_command
@@ -53,6 +54,7 @@ class _AppSubscription(Subscription):
     source_check: SourceCheck
     progress: EventProgress
     backpressure: SignalBackpressure
+    held_routes: HeldRoutes
     _announced: Mapping[str, AnnouncedHandler] = field(default_factory=dict)
     _done_ns: int = 0
     """The events that arrived before this time have run."""
@@ -73,7 +75,7 @@ class _AppSubscription(Subscription):
             doubts_of(view),
             self._announced.get(event.kind),
         )
-        return (0, message) if message else None
+        return (0, self.held_routes.rerouted(message)) if message else None
 
     @property
     def stored_name(self) -> str:
@@ -106,6 +108,7 @@ class _AppSubscription(Subscription):
         handlers = [each.name for (source, _), each in self.code.handlers.items() if source == self.name]
         with self.progress.handling():
             self._done_ns = await wait_for_inbox(cast(Node, self.own), handlers, self._done_ns, self._note_progress)
+            await self.held_routes.load()
             await self.backpressure.wait()
 
     def note_backlog(self) -> None:
@@ -133,6 +136,7 @@ async def deliver_events(code: Registry, node: Node) -> None:
                 credentials=for_delivery(code.source_credentials.get(source.name)),
                 page_limit=backpressure.page_limit,
                 backpressure=backpressure,
+                held_routes=HeldRoutes(code, node, routes_by_text=source.name in sources_routed_by_text(code)),
                 code=code,
                 source_check=check,
                 progress=stack.enter_context(tracking_progress(node, source.name)),

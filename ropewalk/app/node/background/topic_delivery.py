@@ -12,6 +12,7 @@ from ropewalk.app.callables.registry import Registry
 from ropewalk.app.node.background.event_delivery import wait_for_inbox
 from ropewalk.app.node.background.event_progress import tracking_progress
 from ropewalk.app.node.background.handler_announcements import announced_kinds
+from ropewalk.app.node.background.held_routes import HeldRoutes
 from ropewalk.app.node.background.signal_backpressure import SignalBackpressure
 from ropewalk.core.attention import Finding
 from ropewalk.events.kafka.source import TopicSubscription
@@ -33,6 +34,8 @@ async def deliver_messages(code: Registry, source: TopicSource, node: Node) -> N
                 marks.note_earlier_reads(source.topic.label)
         with progress.handling():
             done_ns = await wait_for_inbox(node, handlers, done_ns)
+            if source.topic.ordered_by == "key":
+                await held_routes.load()
             await backpressure.wait()
 
     async def fetched(messages: Sequence[KafkaMessage]) -> None:
@@ -48,11 +51,12 @@ async def deliver_messages(code: Registry, source: TopicSource, node: Node) -> N
 
     def route(message: KafkaMessage) -> bytes:
         backpressure.note_event()
-        return router.entry_for(message)
+        return held_routes.rerouted(router.entry_for(message))
 
     inbox, positions = node.partitions[0], Positions({})
     marks = MarkLog(positions.marks)
     router, backpressure = MessageRouter(source, code.accepted_drops, marks), SignalBackpressure(code, node)
+    held_routes = HeldRoutes(code, node, routes_by_text=router.routes_by_text)
     with (
         tracking_progress(node, source.topic.label) as progress,
         node.cluster.attention.watching(partial(_kind_notices, node.name, source.topic.label, router)),

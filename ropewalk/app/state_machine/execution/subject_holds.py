@@ -12,7 +12,7 @@ The entries have the form of `retry_permits`, so a split of any release moves a 
 
 Promise:    an event is in exactly one of the queue, its hold and the dead letters; a subject's events take effect in
             order; a run uses a bounded number of entries, and none in a partition without holds.
-Not given:  a hold for events without a subject, or for subjects that two handlers route to different partitions.
+Not given:  a hold for events without a subject.
 Checked by: tests/app/test_held_events.py
 """
 
@@ -25,6 +25,7 @@ from msgspec.structs import replace
 
 from ropewalk.app.callables.calls.event_handlers import is_event
 from ropewalk.app.callables.registry import Registry
+from ropewalk.app.database.messages import Call
 from ropewalk.app.database.store.keys import END
 from ropewalk.app.database.store.overlay import Readable
 from ropewalk.app.database.store.schema import QUEUE_KEYS
@@ -107,7 +108,7 @@ class SubjectHolds:
             entries.put_event(hold, task)
             return Turn.HELD
         # A dead letter that has no link is earlier than the hold.
-        for subject in self._subjects_of(task) if task.failed is None else ():
+        for subject in subjects_of(self._code, task.call) if task.failed is None else ():
             if (found := entries.get(_HOLDS, subject, _Hold)) is not None:
                 entries.append(subject, found, task)
                 return Turn.HELD
@@ -121,7 +122,7 @@ class SubjectHolds:
 
     def begin(self, transaction: Transaction, task: QueueTask) -> None:
         """Begin a hold if a command that has failed is an event, and is in none."""
-        if not (self._is_enabled and task.key.endswith(ORDERED) and (subjects := self._subjects_of(task))):
+        if not (self._is_enabled and task.key.endswith(ORDERED) and (subjects := subjects_of(self._code, task.call))):
             return
         entries, self.exist = _Entries(transaction), True
         if entries.get(_LINKS, task.key, _Link) or any(entries.get(_HOLDS, each, _Hold) for each in subjects):
@@ -129,17 +130,6 @@ class SubjectHolds:
         hold = _Hold(task.key, task.key, 0, task.call.partition_key)
         entries.put(_HOLDS, subjects[0], hold, hold)
         entries.put(_LINKS, task.key, _Link(subjects[0]), hold)
-
-    def _subjects_of(self, task: QueueTask) -> list[bytes]:
-        """Identify an event's subject under each name of its source, the present one first."""
-        code, call = self._code, task.call
-        sources = code.derived[_source_names, code].get(call.name)
-        if not sources or not (not call.stamp if call.name in code.topic_handlers else is_event(code, call)):
-            return []
-        parameter = next(iter(code.commands[call.name].signature.parameters))
-        # One handler may take a number, and another the same digits as text.
-        subject = bytes(_MEMBERS.decode(call.arguments).get(parameter, b"null"))
-        return [] if subject in (b"null", b'""') else [checksum(each, b"\0", subject.strip(b'"')) for each in sources]
 
 
 class _Entries:
@@ -209,6 +199,24 @@ class _Entries:
         if (view := self._transaction.view) is not None:
             view.assign(key, self._transaction.place.partition)
         return key
+
+
+def subjects_of(code: Registry, call: Call) -> list[bytes]:
+    """Identify an event's subject under each name of its source, the present one first."""
+    sources = code.derived[_source_names, code].get(call.name)
+    if not sources or not (not call.stamp if call.name in code.topic_handlers else is_event(code, call)):
+        return []
+    parameter = next(iter(code.commands[call.name].signature.parameters))
+    # One handler may take a number, and another the same digits as text.
+    subject = bytes(_MEMBERS.decode(call.arguments).get(parameter, b"null"))
+    return [] if subject in (b"null", b'""') else [checksum(each, b"\0", subject.strip(b'"')) for each in sources]
+
+
+def held_subjects(store: Readable, after: bytes) -> dict[bytes, str]:
+    """Return the partition keys of a page of holds by their subjects, in order, from after a subject on."""
+    start = _HOLDS + after + SUFFIX + b"\0" if after else _HOLDS
+    page = store.page(start, _HOLDS + END, limit=_COUNTED_MAX)
+    return {key[len(_HOLDS) :].removesuffix(SUFFIX): _decoded(value, _Hold).partition_key for key, value in page}
 
 
 def is_held(store: Readable, row_key: bytes) -> bool:
