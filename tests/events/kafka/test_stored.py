@@ -1,12 +1,14 @@
 """What a subscriber of a topic has stored keeps its meaning."""
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
 from ropewalk import App
-from ropewalk.app.database.transactions.inbox import ENTRIES, claim_key
+from ropewalk.app.database.transactions.inbox import ENTRIES, claim_key, claim_key_for
 from ropewalk.app.database.transactions.seeds import without_time
 from ropewalk.app.database.transactions.transaction import current
+from ropewalk.core.codec import checksum
 from ropewalk.core.mailbox import Delivery, Envelope
 from ropewalk.events.kafka.position_store import PositionStore
 from ropewalk.events.kafka.positions import Position
@@ -78,6 +80,23 @@ def test_an_id_that_release_0_9_0_has_stored_without_a_checksum_drops_its_repeat
     with app.test() as test:
         store_id.call_sync()
         test.receive_message(TOPIC, "ada", 1, headers=MESSAGE.headers)
+    assert taken == []
+
+
+@pytest.mark.parametrize("stored", [b'{"b": 1, "a": 2}', b'{"a":2,"b":1}'], ids=["as_in_0_10_0", "normalized"])
+def test_a_stored_checksum_of_a_message_drops_its_repeat(stored):
+    app, taken = subscriber(str, dict[str, int])
+    [name] = app.code.topic_handlers
+    content = checksum(msgspec.msgpack.encode((name, [b'"ada"', stored])))[:8]
+
+    @app.command
+    def store_id() -> None:
+        key = without_time(ENTRIES.decode(STORED_ENTRY[2:]).seed).hex()
+        claim_key_for(current("a test"), key, [content], kept_s=60)
+
+    with app.test() as test:
+        store_id.call_sync()
+        test.receive_message(TOPIC, "ada", b'{"b": 1, "a": 2}', headers=MESSAGE.headers)
     assert taken == []
 
 

@@ -47,6 +47,7 @@ from ropewalk.app.database.transactions.transaction import Transaction
 from ropewalk.app.errors import AppUsageError, Refuse, line_of
 from ropewalk.core.codec import checksum
 from ropewalk.core.dead_letters import SEND_AGAIN
+from ropewalk.core.json_layouts import decode_exactly
 from ropewalk.core.signatures import signature_of
 from ropewalk.events.kafka import headers
 from ropewalk.events.kafka.structured import has_json_envelope, in_binary_mode, is_structured
@@ -410,10 +411,11 @@ def run_topic_handler(
         arguments = _tombstone_arguments(handler, msgspec.json.decode(arguments))
     identity, kept_s = without_time(transaction.seed), source.topic.deduplicate_s
     if kept_s and identity.startswith(_IDENTIFIED):
-        content = [_content_of(handler, arguments)]
+        parts = _parts_of(handler, arguments)
+        content = [_checksum_of(handler, [*map(_normalized, parts)])]
         earlier = claim_key_for(transaction, identity.hex(), content, kept_s=kept_s)
-        # Release 0.9.0 stored no checksum.
-        if earlier in (content, []):
+        # Release 0.9.0 stored no checksum, and 0.10.0 that of the bytes as they came.
+        if earlier is not None and earlier in (content, [], [_checksum_of(handler, parts)]):
             transaction.commit()
             return b"null"
         if earlier is not None:
@@ -426,14 +428,22 @@ def run_topic_handler(
     return handler.run(transaction, arguments, True)
 
 
-def _content_of(handler: Command[Any, Any], arguments: bytes) -> bytes:
-    """Return a checksum of a call's handler, key and value. A repeat may have another offset, time or trace."""
+def _parts_of(handler: Command[Any, Any], arguments: bytes) -> list[bytes]:
+    """Return the JSON of a call's key, value and kind. A repeat may have another offset, time or trace."""
     parameters = handler.signature.parameters
-    parts = [
+    return [
         bytes(value)
         for name, value in _MEMBERS.decode(arguments).items()
         if name == "kind" or name not in parameters or parameters[name].kind is not Parameter.KEYWORD_ONLY
     ]
+
+
+def _normalized(json: bytes) -> bytes:
+    """Return JSON without its spacing and its order of members, which may differ when a producer sends it again."""
+    return msgspec.json.encode(decode_exactly(json), order="sorted")
+
+
+def _checksum_of(handler: Command[Any, Any], parts: list[bytes]) -> bytes:
     return checksum(msgspec.msgpack.encode((handler.name, parts)))[:8]
 
 

@@ -168,7 +168,8 @@ async def _freeze(app: str, tables: Sequence[FollowedTable], url: str, code: Reg
             raise Rejected(
                 f"{app} can't take over {each.name}: it would lose {'; '.join(part.description for part in unlisted)}"
                 ". Nothing was changed. Declare a column as a field while the table has `follows=`, a unique index "
-                "with `unique`, and a foreign key with `references=`. To move without them, use app.table(…, "
+                "with `unique`, and a foreign key with `references=`. A partial index or one on an expression can't "
+                "be compared, so list it even if you have declared it. To move without them, use app.table(…, "
                 f"left_behind={[*code.tables[each.name].left_behind, *(part.unlisted_name for part in unlisted)]!r})."
             )
     try:

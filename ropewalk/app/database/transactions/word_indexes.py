@@ -13,7 +13,7 @@ from typing import Any, NoReturn
 
 from ropewalk.app.database.limits import SEARCH_CHARS_MAX, SEARCH_WORDS_MAX
 from ropewalk.app.database.rows.definitions import IndexDefinition, TableDefinition
-from ropewalk.app.database.rows.ranges import declared_classes, declared_field, is_list_field
+from ropewalk.app.database.rows.ranges import declared_field, is_text_field
 from ropewalk.app.database.transactions.search import Source, Term
 from ropewalk.app.errors import AppUsageError, Refuse
 
@@ -61,8 +61,7 @@ def check_texts(row_type: type, names: Sequence[str]) -> None:
     if not names:
         raise AppUsageError('`words=` names the fields to search, as in `words=["title", "body"]`.')
     for name in names:
-        classes = declared_classes(row_type, name, of_elements=is_list_field(row_type, name))
-        if not all(isinstance(each, type) and issubclass(each, str) for each in classes):
+        if not is_text_field(row_type, name):
             raise AppUsageError(
                 f"`words=` takes texts and lists of texts, and {row_type.__name__}.{name} is neither."
             )
