@@ -78,6 +78,9 @@ class Draft:
         numbers = self.get(NUMBERS)
         # A partition that others were divided from has none, but it goes on at their position.
         last = numbers.last if isinstance(numbers, Numbers) else self._position * NUMBERS_PER_RECORD
+        if self.number_floor and not isinstance(numbers, Numbers):
+            # Since a restore, the numbers are beyond the position, and only the time bounds them.
+            last = max(last, self.now_ns // 1_000)
         number = max(last, self.number_floor) + 1
         self.put(NUMBERS, Numbers(number))
         return number

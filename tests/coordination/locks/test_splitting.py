@@ -7,6 +7,7 @@ from ropewalk.coordination.locks.messages import Claims, GetClaims, Held
 from ropewalk.coordination.locks.requests import CallOptions, Claiming
 from ropewalk.coordination.locks.routes import GET_CLAIMS
 from ropewalk.coordination.locks.service import coordination_of
+from ropewalk.core.restores import MOMENT, RESUMED, cursor_of
 from ropewalk.runtime.node.node import Node, open_node
 from ropewalk.runtime.replicas.repartition import split
 from ropewalk.storage.local.memory import MemoryEngine
@@ -35,5 +36,19 @@ def test_what_is_held_stays_held_and_later_tokens_are_larger() -> None:
             assert min(after) > max(before)
             claims: Claims = await GET_CLAIMS.give(node, GetClaims(NAMES[0]), CallOptions())
             assert [each.session for each in claims.held] == ["ben"]
+
+    asyncio.run(main())
+
+
+def test_tokens_go_on_growing_after_a_split_of_restored_data() -> None:
+    async def main() -> None:
+        source, target, restored_ns = MemoryEngine(), MemoryEngine(), 10**18
+        async with open_node(coordination_of(1), source, clock_ns=lambda: restored_ns) as node:
+            for name in MOMENT, RESUMED:
+                await node.partitions[0].deliver(cursor_of(restored_ns, name, restored_ns, "coordination/0"))
+            before = await tokens(node, "ada")
+        await split(coordination_of(1), source, target, partitions=4, on_part=lambda _: None)
+        async with open_node(coordination_of(4), target, clock_ns=lambda: restored_ns + 3_600 * 10**9) as node:
+            assert min(await tokens(node, "ben")) > max(before) > restored_ns // 1_000
 
     asyncio.run(main())
