@@ -12,12 +12,13 @@ from ropewalk.coordination.locks import state
 from ropewalk.coordination.locks.messages import OpenSession
 from ropewalk.coordination.locks.service import coordination
 from ropewalk.core import NO_ID, Request, Restore, deadline_time_ns, encode_value
-from ropewalk.core.restores import restores_in
+from ropewalk.core.restores import MOMENT, cursor_of, restores_in
 from ropewalk.events.subscriptions import following
 from ropewalk.events.webhooks import deliveries
 from ropewalk.events.webhooks.messages import Replay, Supply
 from ropewalk.host.system import now_ns
 from ropewalk.http.server import serving
+from ropewalk.runtime import Placement
 from ropewalk.runtime.backups.backup import open_backup
 from ropewalk.storage.local.memory import MemoryEngine
 from tests.cli.test_archive import run
@@ -25,6 +26,7 @@ from tests.events.test_identities import cursors
 from tests.events.test_subscriptions import counting, sales, sell_all, wait_for
 from tests.events.webhooks.receiver import receiving
 from tests.events.webhooks.shop import Shop
+from tests.runtime.test_placement import cluster, virtual
 from tests.systems.clinical.cli.test_remote import run as run_clinical
 from tests.systems.clinical.sites import open_site, patient
 from tests.waiting import until
@@ -43,6 +45,9 @@ SAMPLE = {
     "events:reader:totals": 3,
 }
 """The stored cursors of two restores."""
+
+STORED_BRANCH = "events:branch:sales/0@0"
+STORED_SEEDED_IDS = 'events:mark:["seeded_ids"]'
 
 
 async def back_up(node, file):
@@ -102,6 +107,21 @@ async def test_timers_that_ask_for_it_wait_for_the_resumption_except_in_a_drill(
         await until(lambda: has_rung(node))
 
 
+@virtual
+async def test_the_resumption_reaches_the_partitions_that_have_moved_during_the_hold():
+    async with cluster(1, placement=Placement(replicas=1)) as nodes:
+        for partition in nodes[0].partitions:
+            await partition.deliver(cursor_of(2, MOMENT, 1, partition.log_name))
+        await nodes[0].cluster.hold.store_copy()
+        await nodes.stop(0)
+        await nodes.start(0, 1)
+        await nodes.settle(copies=1)
+        replicas = [*nodes[0].local_replicas, *nodes[1].local_replicas]
+        assert (nodes.loads(), {each.partition.restores[0].resumed_ns for each in replicas}) == ({0: 6, 1: 6}, {0})
+        await nodes[0].cluster.hold.resume()
+        await until(lambda: all(each.partition.restores[0].resumed_ns for each in replicas))
+
+
 async def test_numbers_of_the_lock_service_rise_past_those_that_a_restore_has_lost(tmp_path):
     async def number(node, name):
         await node.submit([Request(NO_ID, encode_value(OpenSession("reports", name, 10_000)))])
@@ -134,6 +154,8 @@ async def test_a_subscriber_beyond_a_restore_stops_although_its_last_event_is_go
                     await until(lambda: "the source was restored to its event 3" in caplog.text)
                     return
                 await wait_for(own, total)
+                [restore] = source.replicas[0].partition.restores
+                assert await own.partitions[0].last_accepted(STORED_BRANCH) == restore.restored_ns
                 await until(lambda: cursors(source) == {"totals": source.replicas[0].partition.feed.last})
 
 
@@ -187,3 +209,4 @@ async def test_a_repeated_event_has_its_webhook_id_again_and_one_from_before_the
                 assert {each.event_id for each in receiver.got} == first
             else:
                 assert await ids_after_shipping() == first
+                assert await Shop(node).webhooks.partitions[0].last_accepted(STORED_SEEDED_IDS) > 0

@@ -458,7 +458,9 @@ class _Process:
         if self.cluster.hold.is_held:
             yield self.cluster.hold.follow()
             yield from (held(node) for node in self.nodes.values() if (held := HELD_TASK.of(node.service)))
-        if any(each.partition.restores for each in self.replicas.local.values()):
+        restores = [restore for each in self.replicas.local.values() for restore in each.partition.restores]
+        # A node that joins held data has no replicas yet, and may be the only one left at the resumption.
+        if self.cluster.hold.is_held or not all(each.resumed_ns for each in restores):
             yield self._note_resumption()
         for node in self.nodes.values():
             for follower in node.service.followers:
@@ -472,7 +474,7 @@ class _Process:
         # A drill is never resumed, and its deadlines must pass.
         if not self.cluster.hold.is_copy:
             await self.cluster.hold.released.wait()
-        await note_resumption([*self.replicas.local.values()])
+        await note_resumption([each for node in self.nodes.values() for each in node.partitions], self._now_ns)
 
     def workers(self) -> Iterator[Coroutine[object, object, None]]:
         """Yield the supervised tasks that companions run on every node."""

@@ -3,7 +3,7 @@
 Checked by: tests/cli/test_restore_records.py
 """
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from functools import partial
 from typing import Final
 
@@ -14,7 +14,8 @@ from ropewalk.core.restores import MOMENT, RESUMED, cursor_of
 from ropewalk.errors import RopewalkError
 from ropewalk.host.retry_loops import retry
 from ropewalk.host.system import new_writer
-from ropewalk.runtime.partition.local import LocalPartition
+from ropewalk.host.tasks import open_tasks
+from ropewalk.runtime.service.handles import PartitionHandle
 from ropewalk.storage.ports.engine import Engine, Storage
 from ropewalk.storage.ports.log import Log
 from ropewalk.storage.ports.snapshots import read_snapshot
@@ -59,11 +60,15 @@ async def append_alone(log: Log, record: Record) -> None:
     await retry(append, pause_s=_AGAIN_S, within_s=_APPEND_S)
 
 
-async def note_resumption(replicas: Collection[LocalPartition]) -> None:
-    """Record in these replicas' logs that their restored data is no longer held. Wait for leaders if necessary."""
-    for replica in replicas:
-        for each in replica.partition.restores:
+async def note_resumption(partitions: Collection[PartitionHandle], clock_ns: Callable[[], int]) -> None:
+    """Record in these logs that their restored data is no longer held. Wait for leaders if necessary."""
+
+    async def note(partition: PartitionHandle) -> None:
+        for each in (await partition.read_events(None)).restores:
             if not each.resumed_ns:
-                resumed_ns = max(replica.clock_ns(), each.restored_ns)
-                delivery = cursor_of(each.restored_ns, RESUMED, resumed_ns, replica.log_name)
-                await retry(partial(replica.deliver, delivery), pause_s=_AGAIN_S, on=RopewalkError)
+                resumed_ns = max(clock_ns(), each.restored_ns)
+                await partition.deliver(cursor_of(each.restored_ns, RESUMED, resumed_ns, partition.log_name))
+
+    async with open_tasks() as tasks:
+        for partition in partitions:
+            tasks.create_task(retry(partial(note, partition), pause_s=_AGAIN_S, on=RopewalkError))
