@@ -14,7 +14,7 @@ No log has the number 0. A table of its own would need the right to create table
     a dump, into another server     other     any        any      other              a copy
 
 A provider's switchover by logical replication looks like the last line. But a running node sees that its logs are
-whole in the new database, and stores the new origin.
+whole in the new database, and stores the new origin. A start in another server leaves it some seconds for that.
 
 Promise:    a database is held as a copy only if its rows were copied while no node followed them.
 Not given:  noticing a physical clone, which is a failover.
@@ -58,6 +58,11 @@ ON CONFLICT (log, position) DO UPDATE SET payload = excluded.payload
 
 _EVIDENCE: Final = "Its database was made from a dump or a template, or by logical replication."
 
+_SWITCHOVER_S: Final = 10.0
+"""How long a running node may take to reach the new server, whose address it gets from DNS."""
+
+_LOOK_S: Final = 0.25
+
 
 class _Origin(msgspec.Struct, frozen=True):
     """Where a row is: the system identifier if it can be read, two OIDs, and the transaction that wrote the row."""
@@ -85,6 +90,11 @@ class _Origins(NamedTuple):
             # Before PostgreSQL 15, pg_upgrade changes the database's OID.
             return stored.transaction != present.transaction
         return stored.database != present.database
+
+    @property
+    def may_be_switchover(self) -> bool:
+        stored, present = self
+        return stored is not None and self.is_copy and not (stored.server and stored.server == present.server)
 
 
 class _IdentityRow:
@@ -131,7 +141,10 @@ class PostgresqlRegister:
         async with self._locating:
             if self._is_located:
                 return
-            origins = await self._read_origins()
+            now_s = asyncio.get_running_loop().time
+            ends_s = now_s() + _SWITCHOVER_S
+            while (origins := await self._read_origins()).may_be_switchover and now_s() < ends_s:
+                await asyncio.sleep(_LOOK_S)
             if origins.is_copy:
                 hold = Hold("copied", now_ns(), evidence=_EVIDENCE)
                 await update_record(self._row, lambda record: copied(record, hold))

@@ -9,7 +9,8 @@ import pytest
 from ropewalk import open_engine, open_node
 from ropewalk.advice.measurement.postgresql import USER, installed
 from ropewalk.errors import RopewalkError
-from ropewalk.storage.local.identity import resume_all
+from ropewalk.storage.local.identity import read_record, resume_all
+from ropewalk.storage.postgresql import identity
 from ropewalk.storage.postgresql.identity import _Origin, _Origins
 from tests.runtime.test_handles import COUNTERS, Add
 from tests.storage.postgresql.conftest import Server, running_server
@@ -61,7 +62,8 @@ def test_a_dump_and_a_clone_are_held_once(original):
 
 
 @pytest.mark.second_tier
-def test_a_dump_is_held_in_a_new_server(original):
+def test_a_dump_is_held_in_a_new_server(original, monkeypatch):
+    monkeypatch.setattr(identity, "_SWITCHOVER_S", 0.5)
     with running_server() as new:
         assert original.dumped(new).is_held()
 
@@ -76,7 +78,8 @@ def test_maintenance_and_an_unreadable_server_id_hold_nothing(original):
     assert not original.is_held()
 
 
-def test_the_stored_origin_is_read_and_a_missing_one_proves_nothing(original):
+def test_the_stored_origin_is_read_and_a_missing_one_proves_nothing(original, monkeypatch):
+    monkeypatch.setattr(identity, "_SWITCHOVER_S", 0.5)
     original.run("DELETE FROM ropewalk.records WHERE log = 0 AND position = 1")
     assert not original.dumped().is_held()
     original.run(f"INSERT INTO ropewalk.records VALUES (0, 1, convert_to('{SAMPLE}', 'UTF8'))")
@@ -117,3 +120,22 @@ def test_a_switchover_under_a_running_node_holds_no_restart_unless_writes_are_mi
     except* RopewalkError:
         assert not is_whole
     assert original.is_held() != is_whole
+
+
+def test_a_start_between_a_switchover_and_the_running_nodes_reconnection_holds_nothing(original):
+    async def run():
+        async with open_node(COUNTERS, open_engine(original.url)) as node:
+            await node.call(Add("a", 1))
+            connections = original.run(f"""
+                UPDATE ropewalk.records SET payload = convert_to('{SAMPLE}', 'UTF8') WHERE log = 0 AND position = 1;
+                SELECT string_agg(pid::text, ',') FROM pg_stat_activity
+                WHERE datname = current_database() AND pid <> pg_backend_pid() AND backend_type = 'client backend';
+            """)  # fmt: skip
+            starting = asyncio.create_task(read_record((engine := open_engine(original.url)).identity_register))
+            await asyncio.wait([starting], timeout=1)
+            original.run(f"SELECT pg_terminate_backend(pid) FROM unnest(ARRAY[{connections}]) pid")
+            await starting
+            await engine.close()
+
+    asyncio.run(run())
+    assert not original.is_held()
