@@ -320,6 +320,19 @@ def test_restarts_add_no_keys(new_process):
         assert len(list(test._partitions[0].machine.store.items(KEY_RING, KEY_RING_END))) == 1
 
 
+def test_a_follower_decodes_a_stored_key_once_and_not_after_each_read_of_the_log():
+    decoded = []
+    c = clinic(Encoded(OLD.encrypt, lambda stored: decoded.append(stored) or OLD.decrypt(stored)))
+    with c.app.test() as test:
+        c.admit.call_sync("ada", SECRET)
+        c.use.call_sync("timer")
+        counts = [len(decoded)]
+        for _ in range(3):
+            test._partitions[0].machine.check_code(is_starting=False)
+            counts.append(len(decoded))
+        assert counts[0] < counts[1] == counts[3]
+
+
 def test_limits_count_the_plain_size():
     c, text = clinic(), os.urandom(495_000).hex()
     with c.app.test() as test:

@@ -43,6 +43,11 @@ def new_keys(store: Readable, writes: Mapping[bytes, bytes], migration: int) -> 
     return keys
 
 
+def stored_keys(store: Readable) -> list[bytes]:
+    """Return the stored keys without decoding them."""
+    return [value for _, value in scan(store, KEY_RING, KEY_RING_END)]
+
+
 def load_keys(store: Readable, code: AppCode) -> None:
     """Let this process open all that the stored keys have sealed, and seal with one that is current."""
     for _, secret, stored in _secrets(store, code.encodings):
