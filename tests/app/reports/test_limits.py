@@ -9,6 +9,7 @@ from types import SimpleNamespace
 from urllib.parse import urlsplit
 
 import pytest
+from fastapi import Depends, FastAPI
 
 from ropewalk import App, Refuse, open_node
 from ropewalk.app import AppUsageError
@@ -18,6 +19,7 @@ from ropewalk.errors import NotAccepted
 from ropewalk.http.server import serving
 from ropewalk.storage.local.memory import MemoryEngine
 from tests.app.reports.conftest import sql_on
+from tests.app.test_live_http import in_uvicorn
 from tests.waiting import until
 
 ENDLESS = "SELECT count(*) FROM range(10000000000000) t(n), Note WHERE hash(n) = 9"
@@ -213,6 +215,26 @@ def test_reports_end_with_their_callers(header, partitions):
             assert await r.quick.using(deadline_s=50).call() == 1
 
     r = slow_reports(partitions)
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("has_middleware", [False, True])
+def test_reports_on_fastapi_routes_end_with_their_callers(has_middleware):
+    async def main():
+        async with r.app.open("memory:"), in_uvicorn(api) as url:
+            await r.fill.call()
+            writers = [(await asyncio.open_connection("127.0.0.1", urlsplit(url).port))[1] for _ in range(2)]
+            for each, method in zip(writers, (b"GET", b"POST"), strict=True):
+                each.write(b"%b /queries/endless HTTP/1.1\r\nHost: here\r\nRopewalk-Deadline: 60\r\n\r\n" % method)
+            await until(lambda: len(r.began) >= 4)
+            for each in writers:
+                each.close()
+            assert await r.quick.using(deadline_s=50).call() == 1
+
+    r, api = slow_reports(), FastAPI()
+    api.include_router(r.app.router(r.endless), dependencies=[Depends(lambda: None)] * has_middleware)
+    if has_middleware:
+        api.middleware("http")(lambda request, call_next: call_next(request))
     asyncio.run(main())
 
 

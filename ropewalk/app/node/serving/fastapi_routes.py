@@ -27,6 +27,7 @@ from ropewalk.app.database.messages import RESULT, value_in
 from ropewalk.app.errors import AppUsageError
 from ropewalk.app.node.live.event_stream import EVENT_STREAM, Ending, stream_response, until_revoked, wants_stream
 from ropewalk.app.node.local_backend import EmbeddedBackend
+from ropewalk.app.node.serving.abandoned_queries import while_client_stays
 from ropewalk.app.node.serving.aliases import aliased_bodies, aliased_result
 from ropewalk.app.node.serving.fastapi_components import model_of
 from ropewalk.app.node.serving.fastapi_shortcuts import with_shortcut
@@ -165,7 +166,8 @@ def _endpoint(
                 bodies = aliased_bodies(function, bodies) if has_aliases else bodies
                 answer = await stream_response(request, bodies, *_endings(opened, function, request))
             else:
-                reply, token = await opened.call_with_token(function, call, options)
+                answering = opened.call_with_token(function, call, options)
+                reply, token = await (answering if is_command else while_client_stays(answering, request.receive))
                 reply = RESULT + aliased_result(function, value_in(reply)) if has_aliases else reply
                 answer = response_of(function, reply, token)
             if claim is not None and (not hasattr(answer, "body") or len(answer.body) > UNCOUNTED_BYTES):

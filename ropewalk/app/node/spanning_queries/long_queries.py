@@ -65,6 +65,11 @@ async def while_caller_stays() -> AsyncIterator[None]:
     except TimeoutError:
         if not timeout.expired():
             raise
-        raise NotAccepted("The query was ended, because its caller has closed the connection.") from None
+        raise caller_has_left() from None
     finally:
         caller.waits.pop(timeout, None)
+
+
+def caller_has_left() -> NotAccepted:
+    """Return the error of a query that was ended with its connection."""
+    return NotAccepted("The query was ended, because its caller has closed the connection.")
