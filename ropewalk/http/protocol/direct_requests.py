@@ -6,6 +6,7 @@ Checked by: tests/http/test_direct_commands.py, tests/http/test_direct_queries.p
 import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from functools import lru_cache
 from http import HTTPStatus
 from itertools import chain
 from time import monotonic, time_ns
@@ -196,13 +197,21 @@ def terms_of(request: DirectRequest) -> DirectTerms:
     admits, headers = request.route.admits, request.headers
     if request.route.hosts is not None and request.route.hosts.problem(headers.items()):
         raise PermissionError
-    if admits is None and _DEADLINE not in headers and _PRIORITY not in headers:
-        return DirectTerms({})
+    if admits is None:
+        return DirectTerms({}, None, None, *_deadline_and_priority(headers.get(_DEADLINE), headers.get(_PRIORITY)))
     http = HttpRequest(scope := request.scope())
-    if admits is not None and not admits(scope):
+    if not admits(scope):
         raise PermissionError
     caller = scope.get(VERIFIED)
     return DirectTerms(scope, caller, caller and as_logged_caller(caller)[0], deadline_s_of(http), priority_of(http))
+
+
+@lru_cache(maxsize=64)
+def _deadline_and_priority(deadline: bytes | None, priority: bytes | None) -> tuple[float, Priority]:
+    """Parse these headers of a request without access control."""
+    headers = [each for each in ((_DEADLINE, deadline), (_PRIORITY, priority)) if each[1] is not None]
+    http = HttpRequest({"type": "http", "headers": headers})
+    return deadline_s_of(http), priority_of(http)
 
 
 DirectResponse = tuple[DirectRequest, int, bytes]
@@ -308,7 +317,11 @@ class DirectBatch(msgspec.Struct):
 
 def response_template(member: bytes, token: VectorClock, headers: bytes = b"") -> tuple[bytes, int]:
     """Return a response with places for its length and its result, and the length of its body without a result."""
-    text = str(token)
+    return _template(member, str(token), headers)
+
+
+@lru_cache(maxsize=64)
+def _template(member: bytes, text: str, headers: bytes) -> tuple[bytes, int]:
     start, end = b'{"%b":' % member, b',"token":%b}' % msgspec.json.encode(text)
     head = b"\r\ncontent-type: %b\r\n%b: %b\r\n" % (JSON.encode(), TOKEN_HEADER, text.encode("latin-1"))
     head += b"%b\r\n%b" % (headers, start)

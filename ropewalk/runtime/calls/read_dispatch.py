@@ -57,6 +57,8 @@ class ReadDispatch(msgspec.Struct):
     """The context in which each query runs, if their callers are tasks of this process."""
     client_of: Callable[[int], ClientConnection] | None = None
     """Returns the connection of a query by its number, if it has one. A long query ends with that."""
+    begun: ReadOutcome | None = None
+    """The outcome of the only query's first run, if that has happened already."""
     _tasks: "dict[int, asyncio.Task[None]]" = {}
     """The tasks that owe outcomes, by the number of their first query."""
     _ends_s: float = 0.0
@@ -97,7 +99,9 @@ class ReadDispatch(msgspec.Struct):
         level = level_at(partition, self.level)
         outcomes: Sequence[ReadOutcome]
         try:
-            if len(queries) == 1:
+            if self.begun is not None:
+                outcomes, self.begun = [self.begun], None
+            elif len(queries) == 1:
                 self._run_for(numbers[0])
                 outcomes = [await partition.read(queries[0], level=level, deadline_s=self.deadline_s)]
             elif isinstance(partition, (LocalPartition, PlacedPartition)):

@@ -39,7 +39,7 @@ from ropewalk.runtime.partition.writer import Identity
 from ropewalk.runtime.service.handles import ReadAnswer
 from ropewalk.storage.indexes.event_history import EventsKept, feed_with
 from ropewalk.storage.ports.engine import Storage
-from ropewalk.storage.ports.log import SharedLog
+from ropewalk.storage.ports.log import ExclusiveLog, SharedLog
 from ropewalk.storage.ports.read_levels import STRONG, AtLeast, ReadLevel, Stale
 
 LOG = logging.getLogger("ropewalk")
@@ -97,6 +97,7 @@ class Replica:
         self.identity = identity
         self.storage = storage
         self._is_shared = isinstance(storage.log, SharedLog)
+        self._exclusive_log = storage.log if isinstance(storage.log, ExclusiveLog) and not self._is_shared else None
         self.partition = Partition(machine, feed=feed_with(events_kept, storage.shelf), shape=shape_of(machine))
         self.partition.results.accepts_others = accept_replay
         if self.partition.evaluating is not None:
@@ -258,6 +259,16 @@ class Replica:
             log_name, missing = self.identity.log_name, self._missing(level)
             lacks = f"receive what the token includes of {' and '.join(missing)}" if missing else f"reach {level}"
             raise NotAccepted(f"{log_name} did not {lacks} within {deadline_s:.3g} s.") from None
+
+    def reach_at_once(self) -> bool:
+        """Do as `reach` does for a Strong read at the log's end. Return False if that would wait or fail."""
+        if self._exclusive_log is None or self._failure is not None or not self.may_tell.is_set():
+            return False
+        last = self._exclusive_log.known_last()
+        if last is None or last > self.partition.applied_through:
+            return False
+        self.current_at_s = self._now_s()
+        return True
 
     def read_now(self, query: bytes) -> ReadAnswer:
         """Answer a query from the applied state."""

@@ -91,6 +91,10 @@ class SqliteLog:
         # Every strong read asks. In the log's thread it would wait for the append that is under way.
         return await self._run(self._last) if self._newest is None else self._newest
 
+    def known_last(self) -> Position | None:
+        """Return the position of the last append, unless its outcome is unknown."""
+        return self._newest
+
     async def trim(self, *, through: Position) -> None:
         # In slices, so that an append waits for one of them and not for all.
         while await self._run(lambda: self._trim_slice(through)):

@@ -101,6 +101,15 @@ class SharedLog(Log, Protocol):
 
 
 @runtime_checkable
+class ExclusiveLog(Protocol):
+    """A log that is locked against other writers, and so can know its end without I/O."""
+
+    def known_last(self) -> Position | None:
+        """Return the result of `last`, or None if that would have to wait."""
+        ...
+
+
+@runtime_checkable
 class BulkLog(Protocol):
     """A log that takes many records with one commit, while it has no other writer."""
 

@@ -119,7 +119,8 @@ class QueryCoordinator:
     async def __call__(self, query: bytes, level: ReadLevel, deadline_s: float) -> ReadAnswer:
         """Answer an encoded query. Raises NotAccepted if a partition that it needs doesn't answer in time."""
         ends_s = self._now_s() + deadline_s
-        await self.home.reach(level if level is STRONG else level_at(self.home, level), deadline_s=deadline_s)
+        if level is not STRONG or not self.home.reach_at_once():
+            await self.home.reach(level_at(self.home, level), deadline_s=deadline_s)
         outcome = self.begin(level, query)
         if isinstance(outcome, ReadAnswer):
             return outcome
