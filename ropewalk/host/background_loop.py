@@ -102,7 +102,8 @@ class BackgroundLoop(Generic[T]):
 def thread_safe_clock() -> Callable[[], float]:
     """Return a clock for state that the running loop shares with threads. uvloop's own stops while it sleeps."""
     loop = asyncio.get_running_loop()
-    return loop.time if isinstance(loop, asyncio.BaseEventLoop) else time.monotonic
+    is_virtual = isinstance(loop, asyncio.BaseEventLoop) and type(loop).time is not asyncio.BaseEventLoop.time
+    return loop.time if is_virtual else time.monotonic
 
 
 _LOOPS: "WeakSet[BackgroundLoop[Any]]" = WeakSet()

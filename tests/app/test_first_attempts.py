@@ -11,6 +11,7 @@ from contextlib import ExitStack, asynccontextmanager, closing, contextmanager
 from contextvars import ContextVar
 from datetime import timedelta
 from decimal import Decimal
+from unittest import mock
 
 import pytest
 import uvloop
@@ -18,7 +19,7 @@ from starlette.middleware.gzip import GZipMiddleware
 from starlette.responses import Response
 
 from ropewalk import Refuse
-from ropewalk.app.node.client import first_attempts
+from ropewalk.app.node.client import first_attempts, repeated_reads
 from ropewalk.errors import Failed, NotAccepted, OutcomeUnknown, Rejected, RopewalkError
 from ropewalk.host.background_loop import BackgroundLoop
 from ropewalk.http.application import Edge
@@ -222,6 +223,45 @@ def test_a_lost_response_is_repeated_with_its_key_and_never_counts_as_not_accept
     result = outcome("thread", b.pay, "ada", "ada", Decimal(1), 3_600)
     assert isinstance(result, str) if recovers else result[0] is OutcomeUnknown
     assert (edge.bank.account.call_sync("ada").balance, endings) == (9, {"resume": 1})
+
+
+@pytest.mark.parametrize("trouble", ["none", "refusal", "lost", "slow", "full", "foreign"])
+def test_a_repeated_read_has_the_request_and_the_outcome_of_an_ordinary_one(monkeypatch, edge, endings, trouble):
+    async def slowly(*request):
+        await until(lambda: endings["resume"])
+        await Edge.__call__(edge, *request)
+
+    def read(*, repeats):
+        monkeypatch.setattr(repeated_reads, "_REPEATS_MAX", repeats)
+        with connected(edge, api_key="secret") as b:
+            while not endings["finish"]:
+                b.account.call_sync("ada")
+            edge.requests, edge.script = [], [*scripts.get(trouble, ())]
+            endings.clear()
+            with mock.patch.object(first_attempts, "request_of", wraps=first_attempts.request_of) as built:
+                result = outcome("thread", b.account, "nobody" if trouble == "refusal" else "ada")
+        assert built.called == (not repeats)
+        ended = {*endings}
+        endings.clear()
+        requests = [[(name, b"deadline" in name or x) for name, x in each["headers"]] for each in edge.requests]
+        return repr(result), requests, ended
+
+    scripts = {"lost": [edge.lose_response], "slow": [slowly], "full": [FULL], "foreign": [Response("<html>")]}
+    if trouble == "slow":
+        monkeypatch.setattr(first_attempts, "_WAIT_S", 0.2)
+    assert read(repeats=16) == read(repeats=0)
+
+
+def test_repeated_reads_have_their_own_arguments_options_and_tokens(edge, b):
+    for name in map(str, range(20)):
+        _, written = b.register.call_with_token_sync(name)
+        account, token = b.account.call_with_token_sync(name)
+        assert account.id == name
+        assert token.at("bank/0") >= written.at("bank/0") > 0
+    b.account.using(deadline_s=200).call_sync("ada")
+    assert float(header(edge.requests[-1], "ropewalk-deadline")) > 100
+    b.account.using(level=Stale(5)).call_sync("ada")
+    assert b"stale" in edge.requests[-1]["query_string"]
 
 
 def test_a_start_takes_the_short_path_and_keeps_its_key(edge, b, endings):

@@ -17,9 +17,10 @@ Checked by: tests/http/test_silence.py, tests/app/test_leader_routing.py
 import threading
 from collections import Counter
 from collections.abc import Callable
-from typing import Final, NamedTuple
+from typing import Final
 
 import httpx
+import msgspec
 
 from ropewalk.host.background_loop import thread_safe_clock
 from ropewalk.http.clients.plain_client import PlainClient
@@ -44,7 +45,7 @@ _SILENT_LEAST_S: Final = 0.1
 """The minimum time that a request must go unanswered for its connection to be presumed dead."""
 
 
-class _Idle(NamedTuple):
+class _Idle(msgspec.Struct, frozen=True):
     http: Http
     answered_at_s: float
     worker: WorkerId | None

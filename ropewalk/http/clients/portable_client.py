@@ -35,20 +35,21 @@ class PortableClient(PlainClient):
 
     def check_reusable(self) -> bool:
         """Return `is_reusable`, after asking the socket."""
-        if not self.is_reusable:
-            return False
-        self.connection.check_open()
-        return self.connection.is_idle
+        return self.is_reusable and self.connection.check_open()
 
-    def send(self, method: str, path: str, params: Params, content: bytes, headers: Mapping[str, str]) -> None:
-        """Send a request on the open connection without waiting. Its headers must be valid, and in ASCII."""
+    def head_of(self, method: str, path: str, params: Params, headers: Mapping[str, str]) -> bytes:
+        """Return the request line and headers for `send`, with the credential. They must be valid, and in ASCII."""
         head, has_authorization = _template(
             self._url, method, path, tuple(params.items()), tuple(headers), self._default_headers
         )
-        head %= (*headers.values(), len(content))
+        head %= tuple(headers.values())
         if self._authorization is not None and not has_authorization:
             head += f"authorization: {self._authorization()}\r\n"
-        self.connection.send(b"%b\r\n%b" % (head.encode("ascii"), content))
+        return head.encode("ascii")
+
+    def send(self, head: bytes, content: bytes) -> None:
+        """Send a request on the open connection without waiting."""
+        self.connection.send(b"%bContent-Length: %d\r\n\r\n%b" % (head, len(content), content))
 
     async def resume(self, method: str, path: str, params: Params) -> httpx.Response:
         """Wait for the response to `send`, and return or raise as `request` does."""
@@ -77,7 +78,7 @@ def _template(
     names: tuple[str, ...],
     defaults: tuple[tuple[str, str], ...],
 ) -> tuple[str, bool]:
-    """Return a request's head with places for the headers' values and the length, and whether it has a credential."""
+    """Return a request's head with places for the headers' values, and whether it has a credential."""
     target = joined_url(url, path)
     if params:
         target = target.copy_with(params=params)
@@ -86,5 +87,5 @@ def _template(
     for name, value in (("Host", target.netloc.decode()), *defaults):
         if name.lower() not in given:
             head += f"{name}: {value}\r\n"
-    places = "".join(f"{name.replace('%', '%%')}: %s\r\n" for name in (*names, "Content-Length"))
+    places = "".join(f"{name.replace('%', '%%')}: %s\r\n" for name in names)
     return head.replace("%", "%%") + places, "authorization" in given

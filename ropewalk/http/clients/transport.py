@@ -146,14 +146,16 @@ class FirstAttempt:
         self.http = http
         self.connection = http.connection
         self.began_s = pool.now_s()
-        self._pool = pool
+        self.pool = pool
+        self.head = b""
+        """The encoded request line and headers, once it is sent."""
         self._span: trace.Span | None = None
         self._claim = threading.Lock()
 
     @property
     def elapsed_s(self) -> float:
         """The time since the attempt began."""
-        return self._pool.now_s() - self.began_s
+        return self.pool.now_s() - self.began_s
 
     @property
     def is_claimed(self) -> bool:
@@ -169,12 +171,13 @@ class FirstAttempt:
         request = self.request
         headers = _headers_of(request, _first_deadline(deadline_s))
         self._span = start_call(request.method, self.url, headers)
-        self.http.send(request.method, request.path, request.params, request.body or b"", headers)
+        self.head = self.http.head_of(request.method, request.path, request.params, headers)
+        self.http.send(self.head, request.body or b"")
 
     def finish(self, status: int) -> None:
         """Give the connection back, after the caller has used its response."""
         if self.claim():
-            self._pool.give_back(self.http)
+            self.pool.give_back(self.http)
             if self._span is not None:
                 answered(self._span, status, is_error=not httpx.codes.is_success(status))
                 self._span.end()

@@ -60,15 +60,16 @@ class PortableConnection:
         """True if the connection is free for another request, and not known to be closed."""
         return self._is_open and self._parser is None
 
-    def check_open(self) -> None:
-        """Close an idle connection if the server has closed it, or has sent something unasked."""
+    def check_open(self) -> bool:
+        """Close an idle connection and return False if the server has closed it, or has sent something unasked."""
         try:
             self._receive()
         except BlockingIOError:
-            return
+            return self._is_open
         except OSError as error:
             self.error = error
         self.close()
+        return False
 
     async def ask(self, request: bytes) -> Response | None:
         """Send a request and return its response, or None if the connection closed before any arrived."""

@@ -99,6 +99,8 @@ class RemoteCall(msgspec.Struct):
     """The attempt that its caller has begun (`client.first_attempts`)."""
     untyped: Call | None = None
     """The call for a server that `refuses_types`, if it describes any."""
+    is_plain_read: bool = False
+    """True for a Strong query outside any span. Only the body of its request depends on its arguments."""
 
     def without_types(self) -> "RemoteCall":
         """Return the call anew, for such a server."""

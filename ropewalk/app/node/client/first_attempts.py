@@ -22,6 +22,7 @@ import httpx
 from ropewalk.app.callables.jobs import ResultCall
 from ropewalk.app.node.client.call_batcher import Answer, CallBatcher, RemoteCall, refusal_in
 from ropewalk.app.node.client.call_requests import reply_in, request_of
+from ropewalk.app.node.client.repeated_reads import RepeatedReads
 from ropewalk.errors import Rejected
 from ropewalk.http.clients.transport import FirstAttempt, HttpTarget, error_of
 from ropewalk.net.http_client.connection import Response
@@ -45,6 +46,7 @@ class FirstAttempts:
     def __init__(self, batcher: CallBatcher, targets: Mapping[str, HttpTarget]) -> None:
         self._batcher = batcher
         self._targets = targets
+        self._repeated = RepeatedReads(batcher)
         self._in_progress: set[int] = set()
         """The ids of calls on either path, except long polls."""
 
@@ -69,10 +71,17 @@ class FirstAttempts:
             self._end(work)
 
     def _attempt_sync(self, work: RemoteCall) -> Answer | None:
+        if work.is_plain_read and len(self._in_progress) <= _CALLS_MAX:
+            if answer := self._repeated.ask(work):
+                return answer
+            if work.attempt is not None:
+                return self._finish(work, work.attempt)
         if (attempt := self._begin(work)) is None:
             return None
-        attempt.connection.wait_sync(_wait_s(work))
-        return self._finish(work, attempt)
+        attempt.connection.wait_sync(wait_s := _wait_s(work))
+        if (answer := self._finish(work, attempt)) and work.is_plain_read:
+            self._repeated.note_success(work, attempt, wait_s)
+        return answer
 
     async def _attempt(self, work: RemoteCall) -> Answer | None:
         if (attempt := self._begin(work)) is None:
