@@ -73,8 +73,8 @@ SUBJECTS: Final = (
         "app-lone",
         "One blocking caller, as a Django view is, makes one call at a time. The figures are median latencies. "
         "`app.connect` calls `ropewalk serve` over HTTP. psycopg calls PostgreSQL directly, with prepared statements "
-        "over a Unix socket. A read returns one customer as a Pydantic row. A command moves credits under an "
-        "idempotency key, and is synced.",
+        "over a Unix socket, unless the row says TCP. A read returns one customer as a Pydantic row. A command moves "
+        "credits under an idempotency key, and is synced.",
     ),
     Subject(
         "Derived from TPC-C",

@@ -1,7 +1,8 @@
 """One blocking caller, as a Django view is: through `app.connect`, and with psycopg straight to PostgreSQL.
 
 A read fetches one customer. A command moves credits under an idempotency key, and is synced. psycopg uses prepared
-statements over a Unix socket, builds the same Pydantic row, and calls the function of `credits.sql`.
+statements over a Unix socket, builds the same Pydantic row, and calls the function of `credits.sql`. It also reads
+over TCP, as `app.connect` does.
 """
 
 import os
@@ -9,10 +10,12 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from decimal import Decimal
+from functools import partial
 from hashlib import sha256
 from pathlib import Path
 from random import Random
 from typing import Any
+from unittest.mock import patch
 
 import psycopg
 from psycopg.rows import class_row
@@ -24,8 +27,12 @@ from benchmarks.measures import PROCESSOR, Measure, Result, Round, Setting, cost
 from benchmarks.rows import postgresql
 from benchmarks.serving import ROOT, served
 from ropewalk.advice.measurement.postgresql import address
+from ropewalk.host.system import free_ports
 
 _AMOUNT = Decimal("1.50")
+
+_HOSTS = "local all all trust\nhost postgres reader 127.0.0.1/32 trust\n"
+"""Any user of this machine can reach the TCP port, so it admits only a role that reads the customers."""
 
 _Call = Callable[[str, str], object]
 """A call that gets two random customers."""
@@ -34,12 +41,17 @@ _Call = Callable[[str, str], object]
 def run(setting: Setting) -> Result:
     """Measure the median latency of each call, in turn. The first round only warms up."""
     serve = ["ropewalk", "serve", "benchmarks.credits:app", "--engine", f"sqlite:{setting.folder / 'data'}"]
-    with served(serve) as server, credits.app.connect(server.url), _database(setting.folder) as database:
+    with (
+        served(serve) as server,
+        credits.app.connect(server.url),
+        _database(setting.folder) as database,
+        psycopg.connect("host=127.0.0.1 user=reader dbname=postgres", autocommit=True) as over_tcp,
+    ):
         for first in range(0, CUSTOMERS, 50):
             credits.register.call_sync(first, 50)
-        customers = database.cursor(row_factory=class_row(credits.Customer))
+        near, far = (each.cursor(row_factory=class_row(credits.Customer)) for each in (database, over_tcp))
 
-        def read(id: str, _: str) -> object:
+        def read(customers: psycopg.Cursor[credits.Customer], id: str, _: str) -> object:
             return customers.execute("SELECT * FROM customers WHERE id = %s", [id], prepare=True).fetchone()
 
         def move(source: str, target: str) -> object:
@@ -47,11 +59,12 @@ def run(setting: Setting) -> Result:
             arguments = os.urandom(16).hex(), digest, source, target, _AMOUNT
             return database.execute("SELECT move(%s, %s, %s, %s, %s)", arguments, prepare=True).fetchone()
 
-        if read("c7", "") != credits.customer.call_sync("c7"):
+        if read(near, "c7", "") != credits.customer.call_sync("c7"):
             raise AssertionError("the two sides return different customers")
         calls: dict[str, _Call] = {
             "a lone read through app.connect": lambda id, _: credits.customer.call_sync(id),
-            "a lone read with psycopg": read,
+            "a lone read with psycopg": partial(read, near),
+            "a lone read with psycopg over TCP": partial(read, far),
             "a lone command through app.connect": lambda one, other: credits.move.call_sync(one, other, _AMOUNT),
             "a lone command with psycopg": move,
         }
@@ -60,7 +73,20 @@ def run(setting: Setting) -> Result:
             setting.tell(f"round {number}")
             for name, call in calls.items():
                 rounds[name].append(_round(call, setting.scale.seconds / len(calls), Random(number)))
-    return Result([_measure(name, each[1:]) for name, each in rounds.items()])
+    waits = {name: _measure(name, each[1:]) for name, each in rounds.items()}
+
+    def against(what: str, peer: str, *, must: float | None, aim: float) -> Measure:
+        ratio = waits[f"a lone {what} through app.connect"].value / waits[f"a lone {what} with {peer}"].value
+        return Measure(f"a lone {what}, against {peer}", "times as long", ratio, False, must, aim)
+
+    return Result(
+        [
+            *waits.values(),
+            against("read", "psycopg", must=1, aim=0.33),
+            against("read", "psycopg over TCP", must=2, aim=1.2),
+            against("command", "psycopg", must=None, aim=1),
+        ]
+    )
 
 
 @contextmanager
@@ -68,11 +94,19 @@ def _database(folder: Path) -> Iterator[psycopg.Connection[Any]]:
     (folder / "pg").mkdir()
     folder.chmod(0o755)
     programs = program("pgbench", package="postgresql-15", folder=postgresql.PROGRAMS).parent
-    with postgresql.server(folder / "pg", programs), psycopg.connect(address(folder / "pg"), autocommit=True) as own:
+    (hosts := folder / "pg_hba.conf").write_text(_HOSTS)
+    hosts.chmod(0o644)
+    with (
+        # The port also names the Unix socket, so the server and all of its clients must know it.
+        patch.dict(os.environ, PGPORT=str(free_ports(1)[0])),
+        postgresql.server(folder / "pg", programs, {"listen_addresses": "127.0.0.1", "hba_file": str(hosts)}),
+        psycopg.connect(address(folder / "pg"), autocommit=True) as own,
+    ):
         own.execute((ROOT / "benchmarks" / "credits.sql").read_text())
         rows = "SELECT 'c' || n, 'c' || n || '@example.org', 1e9 FROM generate_series(0, %s) n"
         own.execute(f"INSERT INTO customers {rows}", (CUSTOMERS - 1,))
         own.execute("VACUUM ANALYZE customers")
+        own.execute("CREATE ROLE reader LOGIN; GRANT SELECT ON customers TO reader")
         yield own
 
 
