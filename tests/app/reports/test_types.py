@@ -314,3 +314,8 @@ def test_a_text_of_a_nested_row_is_not_used_as_json():
         allowed = "json_extract(place, '$.tags'), place ->> 'city', json_type(json_extract(place, '$.city'))"
         assert sql(f"SELECT {allowed}, details -> 'city' FROM Shop") == [(["a"], "10115", "VARCHAR", "Wick")]
         assert sql("SELECT value ->> '$' FROM Shop, json_each(place.tags)") == [("a",)]
+
+
+def test_a_column_named_value_is_not_taken_for_that_of_json_each():
+    with sql_on(make_dataclass("Setting", [("id", int), ("value", str), ("tags", list[str])])(1, "on", ["a"])) as sql:
+        assert sql("SELECT Setting.value FROM Setting, json_each(tags) AS tag") == [("on",)]

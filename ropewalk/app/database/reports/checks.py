@@ -357,7 +357,9 @@ def _check_texts_as_json(plan: Node, tree: Node) -> None:
         if _JSON_USES.fullmatch(function_name(node))
         for each in arguments_of(node)
     }
-    if any(column_name(node) in ("value", "atom") and id(node) not in as_json for node in nodes_in(tree)):
+    # A name that a table has too may mean that table's column.
+    own = {name.lower() for each in nodes_in(plan) if _name_of(each) == "seq_scan" for name in each["names"]}
+    if any(column_name(node) in {"value", "atom"} - own and id(node) not in as_json for node in nodes_in(tree)):
         for node in nodes_in(plan):
             if node.get("type") == "LOGICAL_GET" and _name_of(node) == "json_each" and node.get("children"):
                 subjects = node["children"][0].get("expressions", ())[:1]
