@@ -348,3 +348,23 @@ def test_a_decimal_keeps_its_digits_and_has_a_bounded_exponent(kind):
 def test_deep_nesting_is_refused(depth):
     with pytest.raises(Refuse, match="invalid_argument"):
         receivers(Any, [])[1].call_from(b'{"value": %b}' % (b"[" * depth + b"]" * depth))
+
+
+@pytest.mark.parametrize(
+    ("text", "reason"),
+    [
+        (rb'"\ud800"}', r"\\ud800, which is half of a character"),
+        (rb'"a \uDC00 b"}', r"\\uDC00, which is half of a character"),
+        (rb'"\\\ud83d\ud83d\ude00"}', r"\\ud83d, which is half of a character"),
+        (rb'"\\ud800 \ud83d\ude00"', "truncated"),
+    ],
+)
+def test_half_of_a_surrogate_pair_is_named(text, reason):
+    app = App("texts")
+
+    @app.query
+    def echo(text: str) -> str:
+        return text
+
+    with app.test(), pytest.raises(Refuse, match=reason):
+        echo.arguments.decode(b'{"text":' + text)

@@ -72,6 +72,8 @@ _CHECKSUM: Final = "$checksum"
 _BOUNDED: Final = b'"%b":"bounded"' % TAG_BYTES
 _IN_PLACE: Final = Raw(b"null")
 _GIVEN_NULLS: Final = b" "
+_LONE_SURROGATE: Final = re.compile(rb"(?i)\\ud[89ab][\da-f]{2}(?!\\ud[c-f])|(?<!\\ud[89ab]..)\\ud[c-f][\da-f]{2}")
+"""In JSON without escaped backslashes. msgspec may report one as truncated input."""
 _LONG_NUMBER: Final = re.compile(rb"[:,[]\s*-?[\d.]{17}")
 """A JSON number that may have more digits than a float keeps."""
 
@@ -536,6 +538,10 @@ class Arguments:
         try:
             return _OBJECT.decode(json)
         except INVALID as error:
+            if half := _LONE_SURROGATE.search(json.replace(b"\\\\", b"__")):
+                raise self._invalid(
+                    f"A text has {half[0].decode()}, which is half of a character. Remove it."
+                ) from error
             raise self._invalid(f"Send its arguments as a JSON object ({error}).") from error
 
     def _check_names(self, given: Mapping[str, Raw]) -> None:
