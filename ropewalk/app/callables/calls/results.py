@@ -11,7 +11,7 @@ from datetime import date, datetime
 from decimal import Decimal
 from functools import cached_property
 from types import UnionType
-from typing import Any, Final, Literal
+from typing import Any, Final, Literal, get_origin
 from uuid import UUID
 
 import msgspec
@@ -42,6 +42,9 @@ from ropewalk.core.old_marks import has_row_marks
 
 _ALIKE: Final = (*NATIVE, Decimal, date, datetime, UUID, Literal, UnionType)
 """The types that Pydantic and msgspec encode alike."""
+
+_PART_ITEMS: Final = 8
+"""Items of a list that are encoded between two checkpoints. A row with the longest vector takes a millisecond."""
 
 _ZONED: Final = f'"{TAG}":"zoned"'.encode()
 
@@ -76,6 +79,19 @@ class ResultCodec:
                 _copy_tags(decode_exactly(codec.exact.dump(result)), data := decode_exactly(json))
                 return msgspec.json.encode(data)
         return json
+
+    def encode_in_parts(self, result: list[Any], checkpoint: Callable[[], None]) -> bytes:
+        """Do as `encode` does, and let a query give way between the parts of a declared `list`."""
+        # The tags of unions depend on the whole result.
+        if len(result) > _PART_ITEMS and get_origin(self.codec.type) is list and not self.codec.has_unions:
+            parts = []
+            # An error must name its item's place in the whole list.
+            with suppress(*INVALID):
+                for at in range(0, len(result), _PART_ITEMS):
+                    checkpoint()
+                    parts.append(self.encode(result[at : at + _PART_ITEMS])[1:-1])
+                return b"[%b]" % b",".join(parts)
+        return self.encode(result)
 
     def decode(self, json: bytes) -> Any:
         """Return the value of an encoded result."""
