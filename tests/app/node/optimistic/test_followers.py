@@ -6,6 +6,7 @@ from contextlib import asynccontextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
 from itertools import count
+from math import log
 
 import msgspec
 import pytest
@@ -362,3 +363,58 @@ def test_a_single_partition_is_on_every_node_unless_one_objects(last, options, c
             assert await together(nodes[4], requests_of(add)) == [6] * CALLS
 
     run_virtual(scenario())
+
+
+@dataclass
+class Note:
+    shelf: int
+    id: int
+    text: str
+    vector: list[float]
+
+
+@virtual
+async def test_an_attempt_that_searches_is_valid_only_while_its_entries_and_totals_stay():
+    searching = App(app.name)
+    notes = searching.table(Note, key=("shelf", "id"))
+    by_word, by_meaning = notes.index("shelf", words={"text": 1}), notes.index("shelf", vector="vector", size=2)
+
+    @searching.command
+    def write(id: int) -> int:
+        return notes.put(Note(0, id, "other" if id else "rare", [1.0, id])).id
+
+    @searching.command
+    def rank(id: int) -> float:
+        return by_word.find(0).ranked("rare")[0].score
+
+    @searching.command
+    def rank_and_write(id: int) -> float:
+        score = rank(id)
+        write(id)
+        return score
+
+    @searching.command
+    def follow_nearest(id: int) -> int:
+        number = 1 + sum(hit.row.id for hit in by_meaning.find(1).nearest([0, 1], limit=1))
+        notes.put(Note(1, number, "", [1.0, number]))
+        return number
+
+    def score(rows):
+        return pytest.approx(log(1 + (rows - 0.5) / 1.5))
+
+    async def on_both(command, first):
+        batches = (requests_of(command, range(first + at * CALLS, first + (at + 1) * CALLS)) for at in range(2))
+        one, other = await asyncio.gather(*map(together, (nodes[1], nodes[2]), batches))
+        return sorted(one + other)
+
+    async with cluster(*(searching.service() for _ in range(3))) as nodes:
+        await together(nodes[1], requests_of(write))
+        outcomes()
+        # Writers don't read the totals that they change.
+        await on_both(write, CALLS)
+        assert await together(nodes[2], requests_of(rank)) == [score(3 * CALLS)] * CALLS
+        assert outcomes() == {"valid": 3 * CALLS}
+        # Only the totals tell these calls of each other.
+        assert await on_both(rank_and_write, 3 * CALLS) == [*map(score, range(3 * CALLS, 5 * CALLS))]
+        assert outcomes()["conflict"]
+        assert await on_both(follow_nearest, 0) == [*range(1, 2 * CALLS + 1)]
