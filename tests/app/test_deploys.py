@@ -480,20 +480,24 @@ def test_a_cancelled_workflow_runs_again_under_its_key_and_its_result_keeps_its_
 
 
 @pytest.mark.usefixtures("table_options")
-def test_a_row_that_can_t_be_migrated_doesn_t_block_the_next_migration():
-    def share(table):
-        return table.index(name="share", key=lambda row: 60 // (row.id - 41))
+def test_a_row_that_can_t_be_migrated_doesn_t_block_the_next_migration(monkeypatch):
+    monkeypatch.setattr("ropewalk.app.state_machine.deploys.deploy_checks.rows_to_check", lambda *_: ())
+    failing = {41}
+
+    def times_100(row):
+        return {**row, "x": row["x"] * 100 // (row["id"] not in failing)}
 
     first, options = version(("x", int)), {"renamed": {"x": "y"}}
-    third, mended = version(("y", int), index=share, **options), version(("y", int), upgrade=times_100, **options)
+    third, mended = version(("y", int), **options), version(("y", int), upgrade=times_100, **options)
     with first.app.test() as test:
         first.do(lambda: [first.table.add(first.row(id_, 2)) for id_ in (41, 42)])
-        test.restart(version(("x", int), index=share, upgrade=times_100).app)
+        test.restart(version(("x", int), upgrade=times_100).app)
         test.restart(third.app)
         assert third.load.call_sync(42).y == 200
         assert "41 can't be migrated or indexed (it still needs upgrade=times_100)" in machine_of(test).warnings[0]
         with pytest.raises(AppUsageError, match="Its key is 41"):
             third.load.call_sync(41)
+        failing.clear()
         test.restart(mended.app)
         test.advance(minutes=5)
         assert ([each.y for each in test.rows(mended.table)], machine_of(test).warnings) == ([200, 200], [])
@@ -505,12 +509,11 @@ def test_a_row_that_can_t_be_indexed_is_named_and_replaced_and_blocks_only_its_i
     with first.app.test() as test:
         first.do(lambda: [first.table.add(first.row(id_, x)) for id_, x in ((41, 0), (42, 0), (43, 2))])
         test.restart(new.app)
-        assert "the row 41 can't be migrated" in machine_of(test).warnings[0]
+        assert "the row 41 doesn't fit the index share" in machine_of(test).warnings[0]
         assert new.do(lambda: new.table[43].x) == 2
         with pytest.raises(NotAccepted, match="index share"):
             new.do(lambda: new.index.find(30).first())
-        with pytest.raises(AppUsageError, match="Its key is 41"):
-            new.do(lambda: new.table[41])
+        assert new.do(lambda: new.table[41].x) == 0
         new.do(lambda: (new.table.put(new.row(41, 3)), new.table.__delitem__(42)))
         test.advance(minutes=5)
         assert (machine_of(test).warnings, new.do(lambda: [each.id for each in new.index.find()])) == ([], [41, 43])

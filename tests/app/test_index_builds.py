@@ -151,7 +151,7 @@ def test_a_row_on_which_the_key_function_fails_is_named_and_the_index_waits_for_
         test.restart(new.app)
         with pytest.raises(NotAccepted, match="see /health"):
             new.indexed.call_sync()
-        assert "the row 7 can't be migrated or indexed (ZeroDivisionError" in str(
+        assert "the row 7 doesn't fit the index inverse (ZeroDivisionError" in str(
             [m.warnings for m in test._machines]
         )
 

@@ -64,14 +64,21 @@ def test_stored_duplicates_get_no_further_one_whichever_is_deleted(partitions, d
 @pytest.mark.parametrize("partitions", [1, 3])
 def test_a_new_index_answers_only_once_a_row_that_it_can_t_index_is_replaced(partitions):
     old, new = release(unique=False), release(share=True)
+
+    @new.app.query
+    def sharing() -> list[int]:
+        return [each.id for each in new.by_share.find()]
+
     with old.app.test(partitions=partitions) as test:
         for number in range(3):
             old.put.call_sync(0, number, number)
         test.restart(new.app)
         with pytest.raises(NotAccepted):
-            new.holder.call_sync(0, 0)
+            sharing.call_sync()
+        assert new.holder.call_sync(0, 0) == 0
         new.put.call_sync(0, 0, 5)
         test.advance(seconds=20)
+        assert sharing.call_sync() == [0, 2, 1]
         assert [new.holder.call_sync(0, seat) for seat in (0, 1, 5)] == [None, 1, 0]
 
 

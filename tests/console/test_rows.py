@@ -261,12 +261,17 @@ def test_the_next_page_of_an_index_is_refused_after_a_deploy_has_changed_it(monk
 
 def test_rows_that_the_code_cannot_read_are_repaired(tmp_path, monkeypatch):
     monkeypatch.setattr(migrations, "BACKFILL_RETRY_S", 1)
+    monkeypatch.setattr("ropewalk.app.state_machine.deploys.deploy_checks.rows_to_check", lambda *_: ())
+
+    def inverted(cents: int):
+        return {"cents": 1 // cents}
 
     async def main():
         old, url = books(), f"sqlite:{tmp_path}"
         async with old.app.open(url):
             await old.put_many.call(2, 0)
-        new = books(fields={"id": int | str, "cents": int}, migrations=[Migration(1, "Account", dropped=["note"])])
+        failing = Migration(1, "Account", dropped=["note"], convert=inverted)
+        new = books(fields={"id": int | str, "cents": int}, migrations=[failing])
         new.table.index(name="inverse", key=lambda row: 1 / row.cents)
         async with administered(new.app, open_engine(url)) as (opened, http):
             await new.put.call(2, 1)

@@ -34,6 +34,7 @@ MISTAKES: Final = {
     "invalid_key": 422,
     "invalid_limit": 422,
     "invalid_row": 422,
+    "invalid_vector": 422,
     "key_reused": 422,
     "timeout": 422,
     "too_large": 413,

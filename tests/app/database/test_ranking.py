@@ -17,6 +17,7 @@ import pytest
 from pydantic import BaseModel
 
 from ropewalk import App, Flow, Hit, Refuse
+from ropewalk.app import Migration
 from ropewalk.app.database.rows.ranked_entries import Vectors
 from ropewalk.app.database.transactions import ranking, references, search
 from ropewalk.app.database.transactions.deletions import deletions_of
@@ -26,11 +27,14 @@ from ropewalk.app.node.local_backend import EmbeddedBackend
 from ropewalk.app.state_machine.deploys import migrations
 from ropewalk.errors import NotAccepted, OutcomeUnknown
 from ropewalk.host.tasks import background_tasks
+from ropewalk.http.application import Edge
+from ropewalk.http.server import serving_application
 from ropewalk.runtime.cluster import Placement
 from ropewalk.runtime.node.node import open_nodes
 from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
+from tests import patient_httpx as httpx
 from tests.app.state_machine.spanning_commands.test_queries import LAYOUTS, running
 from tests.app.test_values import shop
 from tests.runtime.test_replicas import passed
@@ -40,6 +44,7 @@ from tests.waiting import until
 TENANTS, SIZE = ["a", "ab", "b", "c"], 6
 WORDS = ["the", "refund", "refunded", "return", "parcel", "late", "zebra"]
 FREQUENCIES = [30, 10, 5, 5, 8, 3, 0.5]
+MANY_WORDS = " ".join(f"word{each}" for each in range(15_000))
 WRITTEN = datetime(2027, 1, 1, tzinfo=UTC)
 
 
@@ -463,7 +468,7 @@ def test_input_past_a_limit_is_refused_and_the_largest_row_can_be_edited():
         code.do(lambda: put(6_001))
         assert code.ranked("word6000") == code.nearest([1] * 4_096) == [10**9]
         for call, reason, status in [
-            (lambda: code.do(lambda: put(15_000)), "15000 distinct words", 422),
+            (lambda: code.do(lambda: put(15_000)), "15000 distinct words", 413),
             (lambda: code.ranked("x", limit=0), "from 1 to 1000", 422),
             (lambda: code.nearest([1] * 4_096, limit=1_001), "from 1 to 1000", 422),
             (lambda: code.nearest(None), "flat list", 422),
@@ -473,6 +478,126 @@ def test_input_past_a_limit_is_refused_and_the_largest_row_can_be_edited():
             with pytest.raises(Refuse, match=reason) as refusal:
                 call()
             assert refusal.value.status == status
+
+
+def test_a_row_is_refused_with_the_code_of_a_search_and_without_a_line_of_source():
+    code = notes()
+    with code.app.test():
+        for row, expected in [
+            (code.Note(1, "", [1.0]), "invalid_vector: A Note would have a vector of 1 numbers instead of 3.$"),
+            (code.Note(1, MANY_WORDS), "too_large: A Note would have 15000 distinct words [^(]*$"),
+        ]:
+            with pytest.raises(Refuse, match=expected):
+                code.do(lambda: code.table.add(row))  # noqa: B023
+
+
+@pytest.mark.parametrize(("partitions", "migrates"), [(1, False), (1, True), (3, False)])
+def test_an_old_row_holds_back_only_the_index_that_it_does_not_fit_and_can_be_changed(partitions, migrates):
+    def shout(title: str):
+        return {"title": title.upper()}
+
+    shouted = Migration(1, "Article", convert=shout, changes=["title"])
+    before, code = (shop(Article, {"migrations": each}, key=("tenant", "id")) for each in ([], [shouted] * migrates))
+    _, by_draft = (each.table.index("is_draft") for each in (before, code))
+    by_title, by_body = (code.table.index("tenant", words={name: 1}) for name in ("title", "body"))
+    by_meaning = code.table.index("tenant", vector="embedding", size=2)
+
+    def searched(search):
+        try:
+            return ids(code.ask(search))
+        except NotAccepted as error:
+            return str(error)
+
+    def searches():
+        test.advance(minutes=1)
+        return [
+            searched(lambda: by_title.find("secret").ranked("late")),
+            searched(lambda: by_body.find("secret").ranked("late")),
+            searched(lambda: by_meaning.find("secret").nearest([1, 0])),
+        ]
+
+    def change(id_, **fields):
+        code.do(lambda: vars(code.table["secret", id_]).update(fields))
+
+    with before.app.test(partitions=partitions) as test:
+        rows = [("late", [1, 0]), ("late", [1] * 77), (MANY_WORDS, [0, 1]), ("late", [0, 0]), ("late", [1] * 77)]
+        test.put(before.table, *(Article("secret", at, "late", *each) for at, each in enumerate(rows)))
+        test.restart(code.app)
+        titles, bodies, vectors = searches()
+        assert titles == [0, 1, 2, 3, 4]
+        assert "about 6,000 distinct words" in bodies
+        assert "`embedding` must have 2 finite numbers" in vectors
+        assert not any(each in bodies + vectors for each in ("secret", "77", "15000"))
+        assert "the row 'secret', 1 doesn't fit the index by_tenant_near_embedding" in "".join(
+            warning for each in test._machines for warning in each.warnings
+        )
+
+        with pytest.raises(Refuse, match="invalid_vector"):
+            change(1, embedding=[1.0])
+        change(1, embedding=[1.0, 1.0], title="early", is_draft=True)
+        code.do(lambda: code.table.put(Article("secret", 3, "early")))
+        code.do(lambda: code.table.__delitem__(("secret", 4)))
+        assert searches() == [[0, 2], bodies, [0, 1, 2]]
+        change(2, body="late")
+        assert searches() == [[0, 2], [0, 1, 2], [0, 1, 2]]
+        assert code.ask(lambda: [each.id for each in by_draft.find(True)]) == [1]
+        assert not any(each.warnings for each in test._machines)
+
+
+def test_a_search_gives_way_while_its_hits_are_encoded():
+    code, checkpoints = library(), []
+
+    @code.app.query
+    def many() -> list[Hit[Article]]:
+        hits = code.by_word.find("a").ranked("late", limit=100)
+        CURRENT.get().pacer = SimpleNamespace(checkpoint=lambda: checkpoints.append(1), is_considerate=True)
+        return hits
+
+    with code.app.test() as test:
+        rows = [Article("a", id_, "late", embedding=[0.5] * SIZE) for id_ in range(83)]
+        test.put(code.articles, *rows)
+        assert [each.row for each in many.call_sync()] == rows
+    assert len(checkpoints) > 10
+
+
+def test_a_purge_leaves_no_word_or_vector_of_a_deleted_or_changed_row(tmp_path):
+    code, word = notes(size=32), "rosamarker7f3a"
+    # With 127 as the largest, whole numbers are their own codes.
+    vector = [127.0, *map(float, range(97, 66, -1))]
+    traces = word.encode(), word.upper().encode(), bytes(map(int, vector)), b"97.0,96.0,95.0"
+
+    def stored():
+        files = [each.read_bytes() for each in tmp_path.rglob("*") if each.is_file()]
+        return [any(trace in each for each in files) for trace in traces]
+
+    @code.app.command
+    def write(id: int) -> None:
+        code.table.put(code.Note(id, f"kept {word.upper()}", vector))
+
+    @code.app.command
+    def erase() -> None:
+        del code.table[1]
+        code.table[2].text, code.table[2].vector = "kept", [1.0] * 32
+
+    @code.app.query
+    def found() -> list[int]:
+        return ids(code.by_word.find().ranked("kept") + code.by_meaning.find().nearest([1] * 32))
+
+    async def main():
+        async with (
+            code.app.open(f"sqlite:{tmp_path}") as node,
+            serving_application(Edge(node), port=0) as url,
+            httpx.AsyncClient(base_url=url) as http,
+        ):
+            await asyncio.gather(write.call(1), write.call(2))
+            (await http.post("/access/purge", json={"before": "now"})).raise_for_status()
+            assert all(stored())
+            await erase.call()
+            (await http.post("/access/purge", json={"before": "now"})).raise_for_status()
+            assert not any(stored())
+            assert await found.call() == [2, 2]
+
+    asyncio.run(main())
 
 
 def test_another_weight_or_size_rebuilds_the_index():

@@ -17,6 +17,7 @@ QUERY_CODES: Final = (
     "invalid_cursor",
     "invalid_key",
     "invalid_limit",
+    "invalid_vector",
     "not_found",
     "timeout",
     "too_large",

@@ -23,7 +23,7 @@ from numpy.typing import NDArray
 
 from ropewalk.app.database.limits import RANKED_ENTRIES_BYTES_MAX
 from ropewalk.app.database.rows.words import Words, check_size, text_in, word_list
-from ropewalk.app.database.store.keys import ENCODERS, InvalidKey
+from ropewalk.app.database.store.keys import ENCODERS, InvalidVector
 from ropewalk.app.database.store.totals import GROUP_END, entry_suffix
 
 Floats = NDArray[np.float64]
@@ -42,13 +42,15 @@ _STEPS: Final = 256
 class WeightedWords(Words):
     """An entry for each word of a row, with the numbers that BM25 needs."""
 
+    rule = "A row may have about 6,000 distinct words, and fewer with a long key."
+
     def __init__(self, weights: Mapping[str, int]) -> None:
         super().__init__([*weights])
         self.options = [*weights.values()]
         self._weights = dict(weights)
 
     def entries(self, row: Any, start: bytes, key: bytes) -> list[bytes]:
-        """Return a row's entries. Raises InvalidKey if they are too large."""
+        """Return a row's entries. Raises TooManyWords if they are too large."""
         counts = Counter[str]()
         for name, weight in self._weights.items():
             words = word_list(text_in(row, [name]))
@@ -83,6 +85,7 @@ class Vectors:
 
     def __init__(self, field: str, size: int) -> None:
         self.fields, self.options, self.size = [field], [size], size
+        self.rule = f"`{field}` must have {size} finite numbers that are not all zero."
         self.suffix = np.dtype([("square", ">u4"), ("error", ">u4"), ("codes", "i1", (size,))])
 
     def described(self) -> list[object]:
@@ -90,7 +93,7 @@ class Vectors:
         return [self.fields, "vectors", self.size]
 
     def entries(self, row: Any, start: bytes, key: bytes) -> list[bytes]:
-        """Return a row's entry, unless its vector is None. Raises InvalidKey."""
+        """Return a row's entry, unless its vector is None. Raises InvalidVector."""
         if (vector := self.vector_of(row)) is None:
             return []
         steps = np.rint(self._scaled(vector) * (_CODE_MAX * _STEPS)).astype(np.int64)
@@ -104,7 +107,7 @@ class Vectors:
         return None if vector is UNSET else vector
 
     def unit(self, vector: object) -> Floats:
-        """Return a vector with the length 1. Raises InvalidKey."""
+        """Return a vector with the length 1. Raises InvalidVector."""
         numbers = self._scaled(vector)
         return numbers / sqrt((numbers * numbers).sum())
 
@@ -129,14 +132,14 @@ class Vectors:
         try:
             numbers = np.array(vector, dtype=np.float64)
         except (TypeError, ValueError, OverflowError):
-            raise InvalidKey("a vector that is not a list of finite numbers") from None
+            raise InvalidVector("a vector that is not a list of finite numbers") from None
         if numbers.ndim != 1:
-            raise InvalidKey("a vector that is not a flat list of numbers")
+            raise InvalidVector("a vector that is not a flat list of numbers")
         if len(numbers) != self.size:
-            raise InvalidKey(f"a vector of {len(numbers)} numbers instead of {self.size}")
+            raise InvalidVector(f"a vector of {len(numbers)} numbers instead of {self.size}")
         largest = float(np.abs(numbers).max())
         if largest == 0:
-            raise InvalidKey("a vector of only zeros, which has no direction")
+            raise InvalidVector("a vector of only zeros, which has no direction")
         if not isfinite(largest):
-            raise InvalidKey("a vector with NaN or infinity")
+            raise InvalidVector("a vector with NaN or infinity")
         return numbers / largest

@@ -18,7 +18,7 @@ import regex
 from anyascii import anyascii
 
 from ropewalk.app.database.limits import WORD_CHARS_MAX, WORD_ENTRIES_BYTES_MAX
-from ropewalk.app.database.store.keys import ENCODERS, InvalidKey
+from ropewalk.app.database.store.keys import ENCODERS, TooManyWords
 from ropewalk.core.codec import checksum
 from ropewalk.text.normalization import normalize
 
@@ -53,6 +53,7 @@ class Words:
     """An entry for each distinct word of a row's texts: the values of the index's fields, the word, and the key."""
 
     has_words = True
+    rule = "A row may have about 15,000 distinct words, and fewer with a long key."
 
     def __init__(self, fields: Sequence[str]) -> None:
         self.fields = fields
@@ -63,7 +64,7 @@ class Words:
         return [self.fields, rules_checksum(), *self.options]
 
     def entries(self, row: Any, start: bytes, key: bytes) -> list[bytes]:
-        """Return a row's entries. Raises InvalidKey if they are too large."""
+        """Return a row's entries. Raises TooManyWords if they are too large."""
         words = sorted(self.distinct(text_in(row, self.fields)))
         entries = [start + word + key for word in map(ENCODERS[str], words)]
         check_size(entries, key, WORD_ENTRIES_BYTES_MAX)
@@ -124,9 +125,9 @@ def text_in(row: Any, fields: Sequence[str]) -> str:
 
 
 def check_size(entries: Sequence[bytes], key: bytes, bytes_max: int) -> None:
-    """Raise InvalidKey if the entries of a row's words, each with the key as its value, are too large."""
+    """Raise TooManyWords if the entries of a row's words, each with the key as its value, are too large."""
     if (size := sum(map(len, entries)) + len(key) * len(entries)) > bytes_max:
-        raise InvalidKey(f"{len(entries)} distinct words in {size} bytes, over the limit of {bytes_max}")
+        raise TooManyWords(f"{len(entries)} distinct words in {size} bytes, over the limit of {bytes_max}")
 
 
 @cache

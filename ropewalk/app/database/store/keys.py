@@ -48,6 +48,14 @@ class InvalidKey(ValueError):
     """A value has no place in an order. The message names its type, not the value."""
 
 
+class InvalidVector(InvalidKey):
+    """A vector doesn't fit an index with `vector=`."""
+
+
+class TooManyWords(InvalidKey):
+    """A row's texts don't fit an index with `words=`."""
+
+
 def encode_key(value: object) -> bytes:
     """Encode one value. Raises InvalidKey for NaN, infinity, and types without an order."""
     return ENCODERS[type(value)](value)

@@ -17,7 +17,7 @@ from ropewalk.app.database.rows.definitions import IndexDefinition, TableDefinit
 from ropewalk.app.database.rows.ranges import declared_classes, is_list_field
 from ropewalk.app.database.rows.ranked_entries import Vectors
 from ropewalk.app.database.rows.words import search_words
-from ropewalk.app.database.store.keys import InvalidKey
+from ropewalk.app.database.store.keys import InvalidVector
 from ropewalk.app.database.transactions.hits import Hit
 from ropewalk.app.database.transactions.ranking import best_for_vector, best_for_words
 from ropewalk.app.database.transactions.search import Source
@@ -105,7 +105,7 @@ class VectorRange(Generic[R]):
         vectors = cast(Vectors, self.source.definition.search)
         try:
             unit = vectors.unit(vector)
-        except InvalidKey as error:
+        except InvalidVector as error:
             raise Refuse("invalid_vector", f"The search has {error}.", 422) from None
         return best_for_vector(self.source, vectors, unit, limit, where)
 

@@ -43,9 +43,9 @@ class IndexBatch:
         return self.rows > 0 and (self.size >= RECORD_RESULT_BYTES or monotonic() >= self._ends_s)
 
     def encode(self, page: Sequence[tuple[bytes, bytes]], encoded: list[tuple[bytes, list[bytes | None]]]) -> None:
-        """Append each row's key and entries, until the step is full or a row must be rewritten.
+        """Append each row's key and entries, until the step is full, or a row must be rewritten or doesn't fit.
 
-        It reads no store, so it may be interrupted. Raises what the app's code raises for the next row.
+        It reads no store, so it may be interrupted. Raises what the app's class raises for the next row.
         """
         table, entries_of, copies, ends_s = self._table, self._entries_of, self._copies, self._ends_s
         load, has_hooks, generation = table.codec.load_exact, bool(table.codec.row_functions), table.generation
@@ -55,7 +55,10 @@ class IndexBatch:
             key, row, size = stored_key[PREFIX_BYTES:], load(table.completed(stored)[GENERATION_BYTES:]), len(stored)
             if has_hooks:
                 note_if_refused(table, key, stored, row)
-            entries = entries_of(row, key)
+            try:
+                entries = entries_of(row, key)
+            except Exception:  # noqa: BLE001 - `migrations._fill` finds the indexes that can't hold the row
+                return
             for entry in entries:
                 if entry:
                     size += len(entry) + len(key)

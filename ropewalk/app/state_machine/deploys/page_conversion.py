@@ -45,7 +45,7 @@ class PageConverter:
         self.failed: tuple[bytes, bytes] | None = None
 
     def convert(self, page: Sequence[tuple[bytes, bytes]], converted: list[ConvertedRow]) -> None:
-        """Append rows until the step is full, or one is of release 0.3.0.
+        """Append rows until the step is full, or one is of release 0.3.0 or doesn't fit an index.
 
         It reads no store, so it may be interrupted. Raises what the app's code raises for the next row.
         """
@@ -63,10 +63,14 @@ class PageConverter:
             if has_hooks:
                 note_if_refused(table, key, current, row)
             entries = []
-            for index in self._indexes:
-                for entry in index.entries_of(row, key):
-                    entries.append((index, entry))
-                    size += len(entry) + len(key)
+            try:
+                for index in self._indexes:
+                    for entry in index.entries_of(row, key):
+                        entries.append((index, entry))
+                        size += len(entry) + len(key)
+            except Exception:  # noqa: BLE001 - `migrations._fill` finds the indexes that can't hold the row
+                self.failed = None
+                return
             self.size += size * self._copies
             self.failed = None
             converted.append(ConvertedRow(stored_key, stored, current, entries))

@@ -19,7 +19,7 @@ from typing import Any, Final
 
 import msgspec
 
-from ropewalk.app.database.rows.definitions import TableDefinition
+from ropewalk.app.database.rows.definitions import TableDefinition, fitting_entries
 from ropewalk.app.database.rows.origins import remember, remember_argument
 from ropewalk.app.database.store.keys import END
 from ropewalk.app.database.store.open_transaction import open_transaction
@@ -299,7 +299,7 @@ class FollowedRows:
 
     def _entries_of(self, key: bytes) -> list[bytes]:
         row = self._current(key) if self._unique else None
-        return [] if row is None else self._entries(row, key)
+        return [] if row is None else [entry for _, entry in fitting_entries(self._unique, row, key)[0]]
 
     def _waiters(self, entry: bytes) -> bytes:
         return self._state.prefix + _WAITING + checksum(entry)

@@ -40,8 +40,7 @@ def release(*fields, unique=True, share=False, reminds=True, options=None, conve
     row = make_dataclass("Row", [("id", int), ("seat", int), *fields])
     table = app.table(row, **{"history": timedelta(days=1)} | changes)
     ordered, by_seat = table.index("seat", name="ordered"), unique and table.unique("seat")
-    if share:
-        table.index(name="share", key=lambda row: 60 // row.seat)
+    by_share = share and table.index(name="share", key=lambda row: 60 // row.seat)
 
     @app.command(partition_by="home")
     def put(home: int, id: int, seat: int) -> None:
@@ -203,7 +202,7 @@ def test_an_unreadable_row_is_replaced_from_any_partition_and_frees_its_values(m
     with old.app.test(partitions=3) as test:
         fill(old, 3)
         test.restart(new.app)
-        assert "the row 0 can't be migrated" in warnings(test)
+        assert ("the row 0 can't be migrated" if kind == "misfit" else "the row 0 doesn't fit") in warnings(test)
         new.put.call_sync(home, 0, 9) if home % 2 else new.delete.call_sync(home, 0)
         assert_settled(test, new)
         assert [new.holder.call_sync(home, seat) for seat in (0, 9)] == [None, 0 if home % 2 else None]
