@@ -211,7 +211,7 @@ async def test_three_nodes_begin_the_new_logs_in_turn():
 
 @virtual
 async def test_a_split_reaches_nodes_that_lack_partition_0_were_down_or_join_later():
-    async with simulated_cluster(5, app.service()) as nodes:
+    async with simulated_cluster(5, app.service(), placement=Placement(replicas=3)) as nodes:
         first = nodes[0].cluster.placement["visits/0"]
         absent, down = [number for number, load in nodes.loads().items() if not load]
         await visit_all(nodes[absent])

@@ -126,7 +126,7 @@ class FeedPage(msgspec.Struct, frozen=True):
     time_ns: int = 0
     leader: bytes = b""
     topology: Topology | None = None
-    restores: Sequence[Restore] = ()
+    restores: tuple[Restore, ...] = ()
 
 
 class EventWatch(Protocol):

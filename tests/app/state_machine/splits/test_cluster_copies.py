@@ -5,6 +5,7 @@ from contextlib import AsyncExitStack
 import pytest
 
 from ropewalk.errors import NotAccepted
+from ropewalk.runtime import Placement
 from ropewalk.runtime.archive.archiver import Archiver
 from ropewalk.runtime.backups.backup import open_backup, open_step
 from ropewalk.runtime.backups.restore import restore
@@ -36,7 +37,7 @@ async def after_next_visit(engine):
 @pytest.mark.parametrize("reader", ["backup", "step", "feeds", "verify", "purge"])
 def test_a_node_that_has_missed_a_split_leaves_out_no_log(reader):
     async def main():
-        async with cluster(4, app.service(), bounds=Bounds()) as nodes:
+        async with cluster(4, app.service(), bounds=Bounds(), placement=Placement(replicas=3)) as nodes:
             await nodes[0].cluster.drain("node-3", empty=True)
             await nodes.settle()
             async with open_step(stale := nodes[3], {}) as first:
