@@ -265,10 +265,11 @@ class DirectBatch(msgspec.Struct):
 
     def _delay_s(self) -> float:
         """Return how long the requests give way to those of followers: see `runtime.partition.relief`."""
-        if self.owner.callers < CROWD or self.terms.priority is Priority.CRITICAL:
+        if self.owner.callers < CROWD:
             return 0.0
         relief = relief_of(self.received[0].route.node.partitions)
-        return 0.0 if relief is None else min(relief.delay_s(), self.terms.deadline_s / 10)
+        terms = self.terms
+        return 0.0 if relief is None else relief.delay_s(self.owner.callers, terms.deadline_s, terms.priority)
 
     def _submit_late(self, dispatch: Dispatch | ReadDispatch) -> None:
         if self.aborted is None:

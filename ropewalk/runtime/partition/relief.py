@@ -8,10 +8,14 @@ Checked by: tests/runtime/partition/test_relief.py
 """
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from math import inf
-from typing import Final
+from typing import Final, TypeVar
 
 from ropewalk.host.linger import Linger
+from ropewalk.net.resilience.admission import Priority
+
+T = TypeVar("T")
 
 CROWD: Final = 16
 """Fewer callers don't saturate a leader with small calls, and lose more by a further hop than they gain."""
@@ -22,9 +26,9 @@ _CROWDED_S: Final = 5.0
 _REPORT_S: Final = 0.5
 """How long a follower's count of calls holds."""
 
-_DELAY_PER_CALL_S: Final = 0.000_06
+_DELAY_PER_CALL_S: Final = 0.000_15
 _DELAY_MAX_S: Final = 0.1
-"""The leader's own callers wait for about as long as its followers' do anyway, up to this time."""
+"""The leader's own callers then wait a little longer than its followers' do, but no longer than this."""
 
 
 class LeaderRelief:
@@ -34,7 +38,7 @@ class LeaderRelief:
         self._now_s, self._linger = asyncio.get_running_loop().time, Linger()
         self._reports: dict[bytes, tuple[float, int]] = {}
         """When each follower has last reported, and its calls in progress."""
-        self._crowded_until_s = -inf
+        self._crowded_until_s, self._own_calls = -inf, 0
 
     @property
     def is_crowded(self) -> bool:
@@ -53,14 +57,25 @@ class LeaderRelief:
         self._reports[follower] = self._now_s(), calls
         self.note_calls(calls)
 
-    def delay_s(self) -> float:
-        """Return how long a crowd of this process's own callers should wait."""
-        if len(self._reports) < 2:
+    async def give_way(self, send: Callable[..., Awaitable[T]], deadline_s: float, priority: Priority) -> T:
+        """Send one call of this process's own callers after its delay, with the rest of its `deadline_s`."""
+        self._own_calls += 1
+        try:
+            if delay_s := self.delay_s(self._own_calls, deadline_s, priority):
+                await asyncio.sleep(delay_s)
+            return await send(deadline_s=deadline_s - delay_s)
+        finally:
+            self._own_calls -= 1
+
+    def delay_s(self, callers: int, deadline_s: float, priority: Priority) -> float:
+        """Return how long a call should wait that is one of so many of this process's own."""
+        if callers < CROWD or len(self._reports) < 2 or priority is Priority.CRITICAL:
             return 0.0
         self._forget_silent()
         counts = [calls for _, calls in self._reports.values()]
         # Beside one follower, the leader's share of the callers is right as it is.
-        return min((sum(counts) - max(counts, default=0)) * _DELAY_PER_CALL_S * self._linger.load(), _DELAY_MAX_S)
+        delay_s = (sum(counts) - max(counts, default=0)) * _DELAY_PER_CALL_S * self._linger.load()
+        return min(delay_s, _DELAY_MAX_S, deadline_s / 10)
 
     def _forget_silent(self) -> None:
         since_s = self._now_s() - _REPORT_S

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from ropewalk.net.resilience.admission import Priority
 from ropewalk.runtime.partition.relief import CROWD, LeaderRelief
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 
@@ -18,9 +19,28 @@ def test_the_leaders_own_callers_wait_only_for_a_reason(load, followers, silent_
         for number in range(followers):
             relief.note_follower(b"%d" % number, 10_000)
         await asyncio.sleep(silent_s)
-        return relief.delay_s()
+        return relief.delay_s(CROWD, 10, Priority.INTERACTIVE)
 
     assert run_virtual(delay_s()) == (0.1 if is_delayed else 0)
+
+
+@pytest.mark.parametrize(
+    ("deadline_s", "priority", "left_s"),
+    [(10, Priority.INTERACTIVE, 9.9), (0.5, Priority.INTERACTIVE, 0.45), (10, Priority.CRITICAL, 10)],
+)
+def test_only_a_crowd_gives_way_and_keeps_most_of_its_time(deadline_s, priority, left_s):
+    async def send(deadline_s):
+        return await asyncio.sleep(0.001, deadline_s)
+
+    async def scenario():
+        virtual_loop().simulated_load, relief = 1, LeaderRelief()
+        for follower in b"a", b"b":
+            relief.note_follower(follower, 10_000)
+        *few, last = await asyncio.gather(*(relief.give_way(send, deadline_s, priority) for _ in range(CROWD)))
+        assert {*few, await relief.give_way(send, deadline_s, priority)} == {deadline_s}
+        assert last == pytest.approx(left_s)
+
+    run_virtual(scenario())
 
 
 def test_a_saturated_leader_is_crowded_for_a_while_after_many_calls_at_once():

@@ -58,6 +58,7 @@ from ropewalk.http.problems import REFUSAL, Problem, bad_request, problem_respon
 from ropewalk.http.protocol.direct_commands import CommandHandler, QueryHandler
 from ropewalk.http.requests import EARLIER_ID, body_of, deadline_s_of, key_of, level_of, priority_of, request_id_of
 from ropewalk.http.responses import whole_response
+from ropewalk.runtime.calls.placed_partition import relief_of
 from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.service.handles import ServiceHandle
 from ropewalk.runtime.service.operations import (
@@ -170,9 +171,11 @@ def _operation(code: Registry, function: Function[Any, Any]) -> Operation:
                 from ropewalk.app.callables.calls.migrated_attempts import checked_retry
 
                 call = await checked_retry(node, function, call, lease, key_of(http), caller)
-            reply, token = await send(
-                node, function, call, options, request_id=request_id, deadline_s=deadline_s, earlier=EARLIER_ID.get()
-            )
+            sending = partial(send, node, function, call, options, request_id=request_id, earlier=EARLIER_ID.get())
+            if is_command and (relief := relief_of(node.partitions)) is not None:
+                reply, token = await relief.give_way(sending, deadline_s, options.priority)
+            else:
+                reply, token = await sending(deadline_s=deadline_s)
             return response_of(function, reply, str(token))
         except Refuse as refusal:
             raise problem_of(refusal) from None
