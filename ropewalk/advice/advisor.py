@@ -48,6 +48,7 @@ from ropewalk.advice.sizing import (
     ASSUMPTIONS,
     LARGE_CORES,
     leaders,
+    one_partition_nodes,
     routed_size,
     smallest_split,
     usual_cores,
@@ -63,6 +64,8 @@ _OPTIMISTIC: Final = (
     "For an app, also try one partition with --optimistic. It helps with small or slow commands on unrelated rows, "
     "and not with hot rows, large transactions, few callers or starved cores."
 )
+
+_FOLLOWERS: Final = "Its followers run the commands, which helps unless those share hot rows or are large."
 
 STAGES: Final = (
     "one process",
@@ -450,6 +453,9 @@ def _setup(case: Case) -> str:
         steps.append("The extra workers are for HTTP, although `serve` warns of them.")
     if size.nodes == 1 and size.workers > 1 and not case.has_sites and not case.workload.system:
         steps.append(_OPTIMISTIC)
+    is_split_cluster = size.nodes > 1 and size.partitions > 1 and not (case.has_sites or case.workload.system)
+    if is_split_cluster and (nodes := one_partition_nodes(case.load(), case.profile)):
+        steps.append(f"For an app, first try one partition on {nodes} nodes with one worker each. {_FOLLOWERS}")
     return " ".join(steps)
 
 

@@ -22,7 +22,7 @@ from typing import Final, NamedTuple
 from ropewalk.advice.profile import TYPICAL, Profile
 from ropewalk.core.limits import PARTITIONS_MAX
 from ropewalk.core.placement import REPLICAS
-from ropewalk.runtime.cluster.scale_out import CommandScaling, ScaleOutCosts, measured_costs
+from ropewalk.runtime.cluster.scale_out import CommandScaling, ScaleOutCosts, measured_costs, one_partition_capacity
 
 REQUEST_MS: Final = 0.06
 """Processor time for one HTTP request: that of the benchmark row `counters`, less its command."""
@@ -116,6 +116,9 @@ class Size(NamedTuple):
 _SPLIT_MAX: Final = 256
 """The most partitions at which to look for a split that gains capacity."""
 
+_ONE_PARTITION_NODES_MAX: Final = 9
+"""The largest cluster with one partition that the benchmarks measure."""
+
 _ONE_PROCESS: Final = Size(1, 1, 1)
 
 _STEPS: Final = (
@@ -165,6 +168,19 @@ def routed_size(load: Load, size: Size, profile: Profile) -> tuple[Size, int] | 
         smaller = Size(size.nodes, workers, leading)
         if 1 < leading <= PARTITIONS_MAX and fits(load, smaller, profile):
             return smaller, routers
+    return None
+
+
+def one_partition_nodes(load: Load, profile: Profile) -> int | None:
+    """Return the fewest nodes, with one worker each, on which an app's followers carry a load without a split."""
+    if load.is_outgrown or load.has_home or load.job_share or load.workflow_share or load.data_gb > DATA_GB_MAX:
+        return None
+    slow_code_ms = max(0, load.code_ms - app_code_ms(profile))
+    shared_ms = load.writes_per_s * slow_code_ms + load.reads_per_s * _query_ms(profile)
+    for working in range(REPLICAS - 1, _ONE_PARTITION_NODES_MAX):
+        small_ms = load.writes_per_s * _small_ms(profile) / one_partition_capacity(working)
+        if small_ms + shared_ms / working <= PLANNED_USE * 1e3:
+            return working + 1
     return None
 
 

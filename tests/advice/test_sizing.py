@@ -13,7 +13,7 @@ from ropewalk.advice.cli.summary import summary
 from ropewalk.advice.profile import TYPICAL
 from ropewalk.advice.rules import Case
 from ropewalk.advice.sensitivity import HARDER, changed
-from ropewalk.advice.sizing import LARGE_CORES, NODES_MAX, Load, Size, fits
+from ropewalk.advice.sizing import LARGE_CORES, NODES_MAX, Load, Size, fits, one_partition_nodes
 from ropewalk.advice.workload_file import workload_of
 from ropewalk.cli.launch.serve import serve
 from ropewalk.core.limits import PARTITIONS_MAX
@@ -178,6 +178,17 @@ def test_transfers_that_one_core_can_run_stay_on_one_partition_of_three_nodes() 
     advice = advise(workload(PAY, writes_per_s=500, reads_per_s=0, spanning_share=1), TYPICAL)
     assert (advice.design.nodes, advice.design.partitions) == (3, 1)
     assert any(each.startswith("Keep one partition") for each in advice.not_yet)
+
+
+@pytest.mark.parametrize(("writes_per_s", "nodes"), [(2_000, 3), (4_500, 5), (50_000, None)])
+def test_followers_carry_a_load_up_to_the_limit_of_their_leader(writes_per_s: int, nodes: int | None) -> None:
+    assert one_partition_nodes(Load(writes_per_s), TYPICAL) == nodes
+
+
+def test_one_partition_is_tried_before_a_split_for_slow_code() -> None:
+    advice = advise(workload(PAY, writes_per_s=500, reads_per_s=0, code_ms=2), TYPICAL)
+    assert advice.design.partitions > 1
+    assert "first try one partition on" in advice.design.setup
 
 
 def test_an_outgrown_server_is_sized_with_the_writes_that_span_its_partitions() -> None:
