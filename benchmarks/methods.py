@@ -138,14 +138,15 @@ SUBJECTS: Final = (
     ),
     Subject(
         "More workers and nodes",
-        "scale-out scale-out-queries scale-out-steps scale-out-nodes one-partition",
+        "scale-out scale-out-queries scale-out-steps scale-out-nodes one-partition one-partition-nodes",
         "Capacity ends where the busiest process has used its core. An *upper bound* is an independent server's "
         "processor time for a call, divided by that of the busiest of several processes, routers included. Both get "
         "the same load in the same seconds, and all their clocks are slowed by as much as the shared cores slow "
         "their code. All threads count, and each replica writes a checkpoint in the one measured round. A bound is "
         "no rate: it leaves out the network, clients and the engine's servers. Each worker or node has one partition "
-        "and 128 callers, and keys are random. Jobs are empty, and a workflow has a command and an empty step. "
-        "Eight independent servers check the method, and should give 8. Real rates are on the real clock.",
+        "and 128 callers, or 256 if all share one partition. Keys are random. Jobs are empty, and a workflow has a "
+        "command and an empty step. Eight independent servers check the method, and should give 8. "
+        "Real rates are on the real clock.",
     ),
     Subject(
         "Other deployments of several processes",

@@ -51,6 +51,13 @@ def two_rows(name: str, rival: str) -> None:
     players[rival].score -= 1
 
 
+@app.command(owner={"league": "league"})
+def league_match(league: str, name: str, rival: str) -> None:  # noqa: ARG001
+    """Change two rows for a tenant."""
+    players[name].score += 1
+    players[rival].score -= 1
+
+
 @app.command
 def timed_match(name: str, rival: str, number: int) -> None:
     """Change two rows, and add one with the time."""

@@ -98,16 +98,17 @@ def served(
 ) -> Iterator[Served]:
     """Run `python -m ARGUMENTS --port FREE` until the block ends, which begins when /health answers.
 
-    With `access`, an access folder is created there, and requests use TLS and its admin's key.
+    With `access`, an access folder is created there if there is none, and requests use TLS and its admin's key.
     """
     port = port or free_ports(1)[0]
     url, began = f"http://127.0.0.1:{port}", time.perf_counter()
     command = [sys.executable, "-m", *map(str, arguments), "--port", str(port)]
     headers, tls = {}, None
     if access:
-        paths = create_access_folders(access, ["127.0.0.1", "localhost"])
-        command += ["--access", paths.node]
-        headers = {"Authorization": f"Bearer {Path(paths.admin_key).read_text().strip()}"}
+        if not access.exists():
+            create_access_folders(access, ["127.0.0.1", "localhost"])
+        command += ["--access", str(access / "node")]
+        headers = {"Authorization": f"Bearer {(access / 'admin.key').read_text().strip()}"}
         url, tls = f"https://127.0.0.1:{port}", ssl.create_default_context(cafile=access / "ca.pem")
     with subprocess.Popen(command, stdout=subprocess.DEVNULL, cwd=cwd, env={**os.environ, **env}) as process:
         try:

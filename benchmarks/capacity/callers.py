@@ -15,6 +15,9 @@ _RETRY_S = 0.02
 _REPEATED = (b"429", b"503", b"504")
 _LENGTH = re.compile(rb"content-length: *(\d+)", re.IGNORECASE)
 
+_TENANTS = 17
+"""A prime, so that each tenant has callers on each node."""
+
 _keys = itertools.count()
 
 
@@ -34,9 +37,11 @@ class Callers:
     async def connect(self, servers: Sequence[Served], count: int) -> None:
         """Open connections to the servers in turn."""
         loop = asyncio.get_running_loop()
+        tenants = itertools.cycle(_tenants_of(servers[0]))
         for server in itertools.islice(itertools.cycle(servers), count):
             url = urlsplit(server.url)
             caller = _Caller(self, "".join(f"{name}: {value}\r\n" for name, value in server.headers.items()))
+            caller.tenant = next(tenants, None)
             await loop.create_connection(lambda each=caller: each, url.hostname or "", url.port or 0, ssl=server.tls)  # type: ignore[misc]
             self._all.append(caller)
         self._idle.extend(self._all)
@@ -73,8 +78,19 @@ class Callers:
             self._idle.popleft().call(self._load, self._load.arguments(self.rows))
 
 
+def _tenants_of(server: Served) -> list[tuple[bytes, bytes]]:
+    """Create keys if a server has access control. Return each tenant's headers, and the start of its arguments."""
+    tenants = []
+    for name in map("league-{}".format, range(_TENANTS if server.headers else 0)):
+        key = server.post("/access/keys", {"name": name, "roles": ["client"], "only": {"league": name}})["key"]
+        headers = f"Host: localhost\r\nAuthorization: Bearer {key}\r\n"
+        tenants.append((headers.encode(), b'{"league":"%b",' % name.encode()))
+    return tenants
+
+
 class _Caller(asyncio.Protocol):
     transport: asyncio.Transport
+    tenant: tuple[bytes, bytes] | None
 
     def __init__(self, callers: Callers, headers: str) -> None:
         self._callers = callers
@@ -89,6 +105,8 @@ class _Caller(asyncio.Protocol):
 
     def call(self, load: Load, arguments: bytes) -> None:
         path, headers = load.path.encode(), self._headers
+        if load.is_limited and self.tenant is not None:
+            headers, arguments = self.tenant[0], self.tenant[1] + arguments[1:]
         if load.method == "GET":
             self._request = b"GET %b?%b HTTP/1.1\r\n%b\r\n" % (path, arguments, headers)
         else:

@@ -48,6 +48,7 @@ class Load(NamedTuple):
 
     A GET has its arguments as a query string. Each answered call adds `points` to the sum of all scores. With
     `backlog_max`, each call starts a job or a run, and callers wait while so many are unfinished for each process.
+    With `is_limited`, each caller sends a tenant's key, and that tenant as the argument `league`.
     """
 
     words: str
@@ -56,10 +57,12 @@ class Load(NamedTuple):
     points: int = 0
     backlog_max: int = 0
     method: str = "POST"
+    is_limited: bool = False
 
 
 ONE_ROW = Load("commands on one row", "/commands/one_row", points=1)
 TWO_ROWS = Load("commands on two random rows", "/commands/two_rows", two_players)
+TENANTS = Load("commands of tenants on two random rows", "/commands/league_match", two_players, is_limited=True)
 TIMED = Load("commands on two random rows, with an insert and app.now()", "/commands/timed_match", timed_match)
 ZIPF = Load("commands on two rows from Zipf 0.99", "/commands/two_rows", two_popular_players)
 HOT_ROW = Load("commands on a random row and one hot row", "/commands/two_rows", one_rival)

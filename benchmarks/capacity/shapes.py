@@ -49,7 +49,7 @@ class Shape(NamedTuple):
     """For each process."""
     rows: int = 10_000
     has_access: bool = False
-    """True for TLS and an API key, which only workers can have."""
+    """True for TLS and API keys."""
     tree: Path = ROOT
     """The source that the processes run."""
 
@@ -156,6 +156,7 @@ async def _start_nodes(
         tree=shape.tree,
         env=clock.environment,
         engine_url=url,
+        has_access=shape.has_access,
     )
     cluster = await stack.enter_async_context(running)
     nodes, engine_pids = cluster.pids[: shape.processes], cluster.pids[shape.processes :]

@@ -11,6 +11,7 @@ from benchmarks.capacity.loads import (
     ONE_ROW,
     QUERY,
     QUERY_BY_GET,
+    TENANTS,
     TIMED,
     TWO_ROWS,
     WORKFLOW,
@@ -151,15 +152,22 @@ def run_gains(setting: Setting) -> Result:
 
 
 def run_followers(setting: Setting) -> Result:
-    """Measure six and nine nodes with one partition, and three on PostgreSQL."""
+    """Measure one partition on six and nine nodes, with tenants on three and six, and on PostgreSQL."""
     on_postgresql = _ONE_PARTITION._replace(engine="PostgreSQL")
     return Result(
         [
             *_follower_bounds(setting, _ONE_PARTITION._replace(processes=6)),
             *_follower_bounds(setting, _ONE_PARTITION._replace(processes=9)),
+            *(_tenants_bound(setting, nodes) for nodes in _FOLLOWER_LIMITS[TWO_ROWS]),
             *bounds(setting, "3 nodes with one partition on PostgreSQL", on_postgresql, [TWO_ROWS, TIMED, QUERY]),
         ]
     )
+
+
+def _tenants_bound(setting: Setting, nodes: int) -> Measure:
+    shape, (must, aim) = _ONE_PARTITION._replace(processes=nodes, has_access=True), _FOLLOWER_LIMITS[TWO_ROWS][nodes]
+    [result] = bounds(setting, f"{nodes} nodes with one partition", shape, [TENANTS])
+    return replace(result, must=must, aim=aim)
 
 
 def _follower_bounds(setting: Setting, shape: Shape) -> list[Measure]:

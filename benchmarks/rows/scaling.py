@@ -189,8 +189,9 @@ class _Cluster:
         tree: Path,
         env: Mapping[str, str],
         engine_url: str | None,
+        access: Path | None,
     ) -> None:
-        self._env, self._engine_url = env, engine_url
+        self._env, self._engine_url, self._access = env, engine_url, access
         self.folder, self._arguments, self._service, self._tree = folder, arguments, service, tree
         self._setting, self._servers, self._http, self._stack = setting, servers, http, stack
         self._nodes: dict[int, Served] = {}
@@ -220,8 +221,9 @@ class _Cluster:
             else:
                 engine = f"{self._engine_url}&folder={folder}&name={node_name(number)}"
             command = ["ropewalk", "serve", *self._arguments, "--engine", engine]
+            port = ports.get(number, 0)
             return self._stack.enter_context(
-                served(command, cwd=self._tree, env=self._env, poll_s=0.5, port=ports.get(number, 0))
+                served(command, cwd=self._tree, env=self._env, poll_s=0.5, port=port, access=self._access)
             )
 
         started = await asyncio.gather(*(asyncio.to_thread(start, number) for number in numbers))
@@ -244,7 +246,7 @@ class _Cluster:
     async def settled(self) -> Sequence[Member]:
         """Wait until no replica has to move, and return the nodes."""
         while True:
-            view = (await self._http.get(f"{self._url}/cluster")).json()
+            view = await asyncio.to_thread(self._nodes[max(self._nodes)].get, "/cluster")
             members = msgspec.convert(view["members"], list[Member])
             replicas = Counter(log for member in members for log in _logs_of(member, self._service))
             is_moving = any(
@@ -301,6 +303,7 @@ async def running_cluster(
     tree: Path = ROOT,
     env: Mapping[str, str] = {},
     engine_url: str | None = None,
+    has_access: bool = False,
 ) -> AsyncIterator[_Cluster]:
     """Run empty nodes, each with its share of the replicas and of the leaders, on NATS or at `engine_url`."""
     folder, free = setting.folder / f"{count}-nodes", iter(free_ports(3 * _REPLICAS))
@@ -321,6 +324,7 @@ async def running_cluster(
             tree=tree,
             env=env,
             engine_url=engine_url,
+            access=setting.folder / "access" if has_access else None,
         )
         setting.tell(f"{count} nodes: starting")
         try:

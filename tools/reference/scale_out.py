@@ -21,6 +21,7 @@ _WORDS: Final[dict[CommandKind, str]] = {
     "workflow": "commands that start a workflow",
 }
 _WORKERS: Final = (2, 4, 8)
+_ONE_PARTITION: Final = "upper bound of {} nodes with one partition against one worker: {}"
 _NODES: Final = (3, 6)
 _PLANNED_USE: Final = 0.6
 _QUERY: Final = "a query of one row by POST, against a command: processor time"
@@ -115,8 +116,13 @@ def _bounds_table(costs: ScaleOutCosts, measures: Mapping[str, Any]) -> str:
             )
         if two := measures.get(f"upper bound of 8 workers with two routers against one worker: {_WORDS[kind]}"):
             rows.append(("the same with two routers", "", *_cells({8: two["value"]}, {}), ""))
-        if one := measures.get(f"upper bound of 3 nodes with one partition against one worker: {_WORDS[kind]}"):
-            rows.append(("the same on one partition, without a router", "", *_cells({}, {3: one["value"]}), ""))
+        single = {
+            count: measure["value"]
+            for count in _NODES
+            if (measure := measures.get(_ONE_PARTITION.format(count, _WORDS[kind])))
+        }
+        if single:
+            rows.append(("the same on one partition, without a router", "", *_cells({}, single), ""))
     sizes = *(f"{count} workers" for count in _WORKERS), *(f"{count} nodes" for count in _NODES)
     return table(("load", "relative cost on one worker", *sizes, "one router's limit"), rows)
 
