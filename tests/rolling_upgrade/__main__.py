@@ -24,12 +24,13 @@ from tests.rolling_upgrade.cluster import NODES, RETRYABLE, TIMEOUT_S, Cluster
 from tests.rolling_upgrade.neighbour_workloads import Echoes, Trips
 from tests.rolling_upgrade.orders_workload import Orders
 from tests.rolling_upgrade.system_workloads import Checkouts, InstantPayments
-from tests.rolling_upgrade.workloads import DeadLetters, Payments, Tallies, Wallets
+from tests.rolling_upgrade.workloads import DeadLetters, Payments, Tallies, Transfers, Wallets
 from tests.waiting import pause_up_to, until
 
 WORKLOADS = {
     "tallies": Tallies,
     "wallets": Wallets,
+    "transfers": Transfers,
     "orders": Orders,
     "payments": Payments,
     "echoes": Echoes,

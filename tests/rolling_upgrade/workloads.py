@@ -9,10 +9,14 @@ from collections import Counter
 from itertools import count
 from random import Random
 
+import click
+
 from ropewalk.core.partitioning import partition_of
 from ropewalk.systems.payments.ach.columns import check_digit
 from tests.rolling_upgrade import tallies
-from tests.waiting import until
+from tests.rolling_upgrade.cluster import NODES, TIMEOUT_S
+from tests.soak.nodes import valid_attempts
+from tests.waiting import Wait, until
 
 
 class Workload(ABC):
@@ -99,6 +103,38 @@ class Wallets(Workload):
         balances = await self.cluster.read(node, "/wallets/queries/balances", {})
         deliveries = await self.cluster.read(node, "/audit/queries/deliveries", {})
         return balances["answer"] | deliveries["answer"]
+
+
+class Transfers(Wallets):
+    """Batches of payments among many wallets of one partition, which upgraded followers run themselves."""
+
+    command = "serve wallets:app wallets:audit"
+    names = tuple(f"wallet-{number}" for number in range(4_096))
+    weight, batch = 2, 8
+
+    async def call(self, node, number):
+        calls = []
+        for amount in range(number * self.batch, (number + 1) * self.batch):
+            source, target = Random(amount).sample(self.names, 2)
+            arguments = {"source": source, "target": target, "amount": amount}
+            calls.append({"name": "pay", "arguments": arguments, "key": f"pay-{amount}"})
+        wait = Wait(f"the replies to batch {number}", limit_s=TIMEOUT_S)
+        while True:
+            response = await self.cluster.send(node, "/wallets/commands/-/batch", calls, f"call-{number}")
+            if all("result" in each for each in response["outcomes"]):
+                return [each["result"] for each in response["outcomes"]]
+            await wait.pause(0.1)
+
+    def expected(self, replies):
+        return super().expected(
+            {amount: each for number, own in replies.items() for amount, each in enumerate(own, number * self.batch)}
+        )
+
+    async def check_coverage(self):
+        pages = [await self.cluster.response(node, "/metrics") for node in NODES]
+        attempts = sum(valid_attempts(each.text).total() for each in pages)
+        click.echo(f"Followers have run {attempts:.0f} commands.")
+        assert attempts
 
 
 class DeadLetters(Workload):

@@ -72,7 +72,7 @@ def valid_attempts(metrics):
     for family in text_string_to_metric_families(metrics):
         for sample in family.samples:
             if sample.name == "ropewalk_optimistic_calls_total" and sample.labels["outcome"] == "valid":
-                counts[sample.labels["worker"]] += sample.value
+                counts[sample.labels.get("worker")] += sample.value
     return counts
 
 
