@@ -20,6 +20,7 @@ from tests.linearizable import counters
 from tests.waiting import Wait, pause_up_to, until
 
 IDS = [f"counter-{number}" for number in range(8)]
+MANY_IDS = [*IDS, *(f"{kind}-{number}" for kind in ("other", "timed") for number in range(128))]
 HTTP_PATHS = "GET query", "POST query", "command", "keyed command"
 CONNECTED_PATHS = "connected query", "connected command"
 
@@ -57,28 +58,36 @@ async def send(target, request, deadline_s=30):
 
 
 class Callers:
-    """Callers with one counter and target each, so a frozen node holds up only its own. None is `app.connect`."""
+    """Callers with one target each, so a frozen node holds up only its own. None is `app.connect`.
 
-    def __init__(self, targets, random, period_s, lone_clients=None):
-        self.lone_clients = lone_clients
+    Each calls one of `IDS`, or a share of more `ids`. Those whose target is `quiet` call rarely.
+    """
+
+    def __init__(self, targets, random, period_s, lone_clients=None, ids=IDS):
+        self.lone_clients, self.ids, self.quiet = lone_clients, ids, ()
+        # A follower only forwards a call with a short deadline.
+        self.deadlines_s = [1, 4] if ids is IDS else [1, *[4] * 9]
         self.targets, self.random, self.period_s = targets, random, period_s
-        self.histories, self.unknown = {id: [] for id in IDS}, {id: [] for id in IDS}
+        self.histories, self.unknown = {id: [] for id in ids}, {id: [] for id in ids}
         self.answered, self.failures = Counter(), 0
         self.numbers, self.is_stopping = count(), False
 
     async def run(self):
         async with asyncio.TaskGroup() as tasks:
-            for id in IDS:
+            for number in range(len(IDS)):
                 for target in [*self.targets * max(1, 3 // len(self.targets)), None, None]:
-                    tasks.create_task(self._keep_calling(id, target))
+                    tasks.create_task(self._keep_calling(self.ids[number :: len(IDS)], target))
 
-    async def _keep_calling(self, id, target):
+    async def _keep_calling(self, ids, target):
         while not self.is_stopping:
             # The callers begin their bursts together, so that batches form at a low rate too.
             await Wait().pause(-time.monotonic() % self.period_s)
+            if target in self.quiet:
+                await pause_up_to(6)
             for path in self.random.choices(HTTP_PATHS if target else CONNECTED_PATHS, k=3):
+                id = self.random.choice(ids)
                 home = id if self.random.random() < 0.9 else self.random.choice(IDS)
-                if not await self.call(id, target, path, home, self.random.choice([1, 4])):
+                if not await self.call(id, target, path, home, self.random.choice(self.deadlines_s)):
                     await pause_up_to(0.4)
 
     async def call(self, id, target, path, home, deadline_s):
@@ -99,8 +108,9 @@ class Callers:
         arguments = {"home": call.home, "id": id} | ({"call": call.number} if call.writes else {})
         if target is None and self.lone_clients:
             return await self.lone_clients.send(call, arguments, deadline_s)
+        command = "timed_increment" if id.startswith("timed") else "increment"
         if target is None:
-            function = counters.increment if call.writes else counters.read
+            function = getattr(counters, command if call.writes else "read")
             return await function.using(deadline_s=deadline_s).call(**arguments)
         body = json.dumps(arguments).encode()
         match call.path:
@@ -109,9 +119,9 @@ class Callers:
             case "POST query":
                 request = HttpRequest("POST", "/queries/read", body=body, changes=False)
             case "command":
-                request = HttpRequest("POST", "/commands/increment", body=body)
+                request = HttpRequest("POST", f"/commands/{command}", body=body)
             case _:
-                request = HttpRequest("POST", "/commands/increment", body=body, key=f"call-{call.number}")
+                request = HttpRequest("POST", f"/commands/{command}", body=body, key=f"call-{call.number}")
                 with suppress(NotAccepted, OutcomeUnknown):
                     return (await send(target, request, deadline_s))["reply"]
                 # Overloaded nodes might never answer within the short deadline.
@@ -128,10 +138,11 @@ class Callers:
         await until(lambda: self.answered.total() >= answered)
 
     async def wait_for_writes(self):
-        """Wait until each counter has acknowledged a command that begins from now on."""
+        """Wait until each counter, or share of them, has acknowledged a command that begins from now on."""
         now_s, wait = time.monotonic(), Wait("a write to each counter")
-        for history in self.histories.values():
-            while not any(each.command.writes and each.asked_s > now_s for each in history[-50:]):
+        for number in range(len(IDS)):
+            share = [self.histories[id] for id in self.ids[number :: len(IDS)]]
+            while not any(each.command.writes and each.asked_s > now_s for own in share for each in own[-50:]):
                 await wait.pause(0.02)
 
     async def wait_for_all_paths(self):

@@ -1,6 +1,7 @@
 """Counters with a receipt for each increment. A call whose `home` is another counter may span partitions."""
 
 from dataclasses import dataclass
+from datetime import datetime
 
 from ropewalk import App
 
@@ -11,6 +12,7 @@ app = App("counters")
 class Counter:
     id: str
     value: int = 0
+    changed: datetime | None = None
 
 
 @dataclass
@@ -33,6 +35,16 @@ def increment(home: str, id: str, call: int) -> int:
     if (id, call) not in receipts:
         receipts.add(Receipt(id, call, counters[id].value))
     return counters[id].value
+
+
+@app.command(partition_by="home")
+def timed_increment(home: str, id: str, call: int) -> int:
+    value, now = increment(home, id, call), app.now()
+    # No order of calls explains this answer.
+    if now < (counters[id].changed or now):
+        return -1
+    counters[id].changed = now
+    return value
 
 
 @app.query(partition_by="home")

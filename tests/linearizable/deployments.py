@@ -3,13 +3,16 @@
 import asyncio
 import os
 import signal
+import subprocess
+import sys
 
 from ropewalk.cli.launch.launcher import node_engine
 from ropewalk.host.ports import claim_ports
 from ropewalk.http.clients.transport import HttpRequest, service_at
 from ropewalk.storage.nats.local_servers import LocalServers, Ports
+from ropewalk.testing.cluster import clock_skew
 from tests.cli.running import ROOT
-from tests.linearizable.callers import patiently, respond, send
+from tests.linearizable.callers import IDS, MANY_IDS, patiently, respond, send
 from tests.preloaded import Forked
 from tests.soak.nodes import kill, valid_attempts, workers_of
 from tests.waiting import Wait, until
@@ -44,10 +47,27 @@ class Server:
         assert self.process.wait() == -signal.SIGKILL, self.log.read_text()[-3_000:]
 
 
+class SkewedServer(Server):
+    """A server whose `clock` can be set."""
+
+    def __init__(self, folder, stack, *words):
+        self.clock = clock_skew.ClockFile(folder / f"clock-{len([*folder.glob('clock-*')])}")
+        super().__init__(folder, stack, *words)
+
+    def start(self):
+        command = [sys.executable, "-m", clock_skew.__name__, str(self.clock.path), *self.words]
+        with self.log.open("ab") as log:
+            self.process = subprocess.Popen(command, cwd=ROOT, stdout=log, stderr=log)
+
+
+async def attempts_at(target):
+    return valid_attempts((await patiently(respond, target, HttpRequest("GET", "/metrics"))).content.decode()).total()
+
+
 class Workers:
     """Each worker leads a partition, and no other can take it over."""
 
-    serve, can_split = SERVE, True
+    serve, can_split, ids = SERVE, True, IDS
 
     async def start(self, folder, stack, routed):
         options = ["--engine", f"sqlite:{folder / 'data'}", "--workers", "3", *["--routers", "1"] * routed]
@@ -85,23 +105,21 @@ class Optimistic(Workers):
 
     async def wait_for_attempts(self, target):
         wait = Wait("valid attempts")
-        while not +valid_attempts(
-            (await patiently(respond, target, HttpRequest("GET", "/metrics"))).content.decode()
-        ):
+        while not await attempts_at(target):
             await wait.pause(0.3)
 
 
 class Nodes:
     """Three nodes that take over from each other. Callers use each of them, and the router too."""
 
-    can_split = True
+    serve, server, can_split, ids = SERVE, Server, True, IDS
 
     async def start(self, folder, stack, routed):
         nats = LocalServers(folder / "nats", [Ports(*claim_ports(3))])
         stack.callback(nats.stop_all)
         await nats.start_all()
         engines = [node_engine(nats, number, folder / f"node-{number}") for number in range(3)]
-        self.servers = [Server(folder, stack, *SERVE, "--engine", engine) for engine in engines]
+        self.servers = [self.server(folder, stack, *self.serve, "--engine", engine) for engine in engines]
         for server in self.servers:
             await server.wait_healthy()
         if routed:
@@ -131,11 +149,44 @@ class Nodes:
             await callers.wait_for_writes()
             process.send_signal(signal.SIGCONT)
 
-    async def _leader(self, callers):
+    async def _leader(self, callers, among=(0, 1, 2)):
         wait = Wait("a node that leads")
         while True:
-            number = callers.random.randrange(3)
+            number = callers.random.choice(among)
             health = await patiently(send, callers.targets[number], HttpRequest("GET", "/health"))
             if any(each["leads"] for each in health["partitions"]):
                 return number
             await wait.pause()
+
+
+class Followers(Nodes):
+    """One partition, most of whose commands arrive at its followers, and run there. The nodes' clocks differ."""
+
+    serve = "serve", "tests.linearizable.eager_counters:app"
+    server, can_split, ids = SkewedServer, False, MANY_IDS
+    _killed_attempts = 0
+
+    async def kill_leader(self, callers):
+        await self._kill(await self._leader(callers), callers)
+
+    async def kill_follower(self, callers):
+        await self._kill((await self._leader(callers) + callers.random.choice([1, 2])) % 3, callers)
+
+    async def skew_clocks(self, callers):
+        for server in self.servers[:3]:
+            server.clock.set(callers.random.uniform(-3, 3))
+
+    async def quiet_leader(self, callers, among=(0, 1, 2)):
+        """Slow down the callers that would reach the leader."""
+        callers.quiet = None, callers.targets[await self._leader(callers, among)]
+
+    async def valid_attempts(self, callers):
+        """Return the number of commands that followers have run, at least."""
+        return self._killed_attempts + sum([await attempts_at(each) for each in callers.targets[:3]])
+
+    async def _kill(self, number, callers):
+        self._killed_attempts += await attempts_at(callers.targets[number])
+        self.servers[number].kill()
+        await callers.wait_for_writes()
+        await self.quiet_leader(callers, [*{0, 1, 2} - {number}])
+        self.servers[number].start()

@@ -9,11 +9,11 @@ from random import Random
 from ropewalk.http.clients.transport import HttpRequest, service_at
 from tests.linearizable.callers import IDS, Callers, patiently, send
 from tests.linearizable.counters import app
-from tests.linearizable.deployments import PARTITIONS, Nodes, Optimistic, Workers
+from tests.linearizable.deployments import PARTITIONS, Followers, Nodes, Optimistic, Workers
 from tests.linearizable.lone_clients import LoneClients
 from tests.waiting import Wait
 
-SHAPES = {"workers": Workers, "optimistic": Optimistic, "nodes": Nodes}
+SHAPES = {"workers": Workers, "optimistic": Optimistic, "nodes": Nodes, "followers": Followers}
 PARTITIONS_MAX = 12
 
 
@@ -30,30 +30,43 @@ async def record_and_check(folder, shape, *, routed, seed, lone=False, for_s=0, 
         ] != "done":
             await wait.pause(0.3)
 
+    async def settle():
+        if isinstance(deployment, Followers):
+            await deployment.quiet_leader(callers)
+        await callers.wait_for_all_paths()
+
     async with AsyncExitStack() as stack:
         urls = await deployment.start(folder, stack, routed)
         targets = [await stack.enter_async_context(service_at(url)) for url in urls]
         await stack.enter_async_context(app.connect(*urls))
         lone_clients = LoneClients(IDS, urls, stack) if lone else None
-        callers, ends_s = Callers(targets, Random(seed), period_s, lone_clients), time.monotonic() + for_s
+        callers = Callers(targets, Random(seed), period_s, lone_clients, deployment.ids)
+        ends_s = time.monotonic() + for_s
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(callers.run())
-            await callers.wait_for_all_paths()
+            await settle()
             while not callers.is_stopping:
                 faults = [deployment.kill_leader, deployment.freeze_leader]
                 faults += [deployment.kill_router] * routed + [split] * (
                     deployment.can_split and partitions < PARTITIONS_MAX
                 )
+                if isinstance(deployment, Followers):
+                    faults += [deployment.kill_follower, deployment.skew_clocks]
                 for fault in random.sample(faults, len(faults)):
                     await callers.wait_for_burst()
                     await fault(callers)
-                    await callers.wait_for_all_paths()
+                    await settle()
                     report(f"{fault.__name__}: {callers.answered.total()} calls answered, {callers.failures} failed")
                 if isinstance(deployment, Optimistic):
                     await deployment.wait_for_attempts(targets[0])
                 callers.is_stopping = time.monotonic() >= ends_s
         await callers.read_all(targets[0])
         await callers.check()
+        if isinstance(deployment, Followers):
+            commands = sum(count for (_, path), count in callers.answered.items() if path.endswith("command"))
+            attempts = await deployment.valid_attempts(callers)
+            report(f"Followers ran {attempts:.0f} of {commands} commands.")
+            assert attempts > commands / 2
     if lone:
         finished, resumed = lone_clients.endings["finish"], lone_clients.endings["resume"]
         report(f"Callers finished {finished} first attempts, and the background threads took over {resumed}.")
