@@ -185,6 +185,19 @@ def test_a_command_that_arrives_before_deferred_ones_runs_at_once_without_them()
     assert (queue.record(), queue.sleeps) == ("ayx", True)
 
 
+@pytest.mark.parametrize("events_ns", [None, NOW], ids=["opens", "moves"])
+@pytest.mark.parametrize("new_terms", [1, 2], ids=["sweep", "isolation"])
+def test_timers_keep_their_order_whenever_their_gate_lets_them_pass(new_terms, events_ns):
+    for records in range(1, 12):
+        queue = Queue(names := [f"a{number}" for number in range(6)])
+        queue.lead(new_terms)
+        queue.remote, queue.scheduler.events_ns = {"a0"}, NOW - 1
+        assert not any(queue.record(RETRY_NS) for _ in range(records))
+        queue.scheduler.events_ns = events_ns
+        queue.finish()
+        assert queue.ended == names
+
+
 def test_no_more_commands_wait_for_locks_than_the_limit(monkeypatch):
     monkeypatch.setattr(scheduler, "WAITING_COMMANDS_MAX", 3)
     queue = Queue("abcd")

@@ -12,8 +12,9 @@
 The queue is a range of the store, ordered by due time, and a command stays in it until it ends. One cursor sweeps the
 pending commands, and another the deferred ones, so neither kind holds up the other. The first command that was
 deferred for each reason is a probe: every record tries it, and when it gets on, those behind it follow in order.
-An entry of the inbox never passes a deferred one with its partition key. Both cursors leave parked commands behind,
-so these cost nothing.
+An entry of the inbox never passes a deferred one with its partition key. Timers that await events need no probe:
+they are pending again when their gate moves, and no other timer passes them. Both cursors leave parked commands
+behind, so these cost nothing.
 
 A new leader starts with all commands pending. The two crash detectors store their state.
 
@@ -130,6 +131,8 @@ class QueueScheduler:
         self._probes: dict[str, bytes] = {}
         self._misleading: set[bytes] = set()
         """The probes that have rewound the cursor without ending. Doing so again could starve later commands."""
+        self._gated_start = QUEUE_END
+        """The first timer that was deferred for events."""
         self._held: dict[str, list[bytes]] = {}
         """The deferred entries of the inbox, sorted, for each partition key."""
         self._first_deferred: tuple[bytes, BlockedCommand] | None = None
@@ -180,6 +183,9 @@ class QueueScheduler:
             state = Isolation() if stored is None else msgspec.msgpack.decode(stored, type=Isolation)
             yield from self._isolate(record, state, is_new_term=new_terms > 0)
         else:
+            if self._gated_start != QUEUE_END and not self._is_after_gate(self._gated_start):
+                self._rewind(max(self._gated_start, self._start))
+                self._gated_start = QUEUE_END
             yield from self._probe(record)
             yield from self._sweep(record)
             # A crash loop is noticed only in a term's first record, so that must reach a command that can run.
@@ -289,17 +295,23 @@ class QueueScheduler:
             self._note_deferred(task, record.time_ns)
             return None
         if self._awaits_events(task):
-            self.defer(task, "A subscription has yet to handle the events from before its time.", record.time_ns)
+            self._gated_start = min(self._gated_start, key)
+            self._note_reason(task, "A subscription has yet to handle the events from before its time.")
+            self._note_deferred(task, record.time_ns)
             return None
         task.state, task.after = TaskState.RUNNING, self._last_in_lane.get(task.call.partition_key)
         task.is_fatal = self._reruns is not None and key in self._reruns.fatal
         return task
 
     def _awaits_events(self, task: QueueTask) -> bool:
-        if self.events_ns is None or due_ns_of(task.key) <= self.events_ns or task.is_undelayed or task.failed:
+        # An isolation goes on from where it is, so the gate may have moved past a timer that still waits.
+        if not (task.key >= self._gated_start or self._is_after_gate(task.key)) or task.is_undelayed or task.failed:
             return False
         is_timer = task.call.name == EXPIRE or task.call.name.isidentifier()
         return is_timer and not task.key.endswith(ORDERED) and not is_linked_command(task.key)
+
+    def _is_after_gate(self, key: bytes) -> bool:
+        return self.events_ns is not None and due_ns_of(key) > self.events_ns
 
     def _is_due(self, key: bytes, time_ns: int) -> bool:
         return key != QUEUE_END and due_ns_of(key) <= (min(time_ns, self.held_ns) if self.held_ns else time_ns)
@@ -335,8 +347,7 @@ class QueueScheduler:
                 if (later := self._by_waiter.get(follower)) and later.key > task.key and later.key.endswith(ORDERED):
                     follower.denial = f"{task.call.name} must run first."
                     self._hold(later.call.partition_key, later.key)
-        if self._first_deferred is None or task.key <= self._first_deferred[0]:
-            self._first_deferred = task.key, BlockedCommand(task.call.name, due_ns_of(task.key), reason)
+        self._note_reason(task, reason)
         self._stop_locking(task)
         self._note_deferred(task, time_ns)
 
@@ -353,6 +364,10 @@ class QueueScheduler:
             del self._locking[task.key], self._by_waiter[task.waiter]
             if not task.waiter.lane:
                 self._last_in_lane.pop(task.call.partition_key, None)
+
+    def _note_reason(self, task: QueueTask, reason: str) -> None:
+        if self._first_deferred is None or task.key <= self._first_deferred[0]:
+            self._first_deferred = task.key, BlockedCommand(task.call.name, due_ns_of(task.key), reason)
 
     def _note_deferred(self, task: QueueTask, time_ns: int) -> None:
         task.state = TaskState.DEFERRED
