@@ -19,6 +19,7 @@ from ropewalk.app.database.store.overlay import scan
 from ropewalk.app.database.store.schema import QUEUE, QUEUE_END
 from ropewalk.app.database.transactions.expiry import EXPIRE
 from ropewalk.app.database.transactions.queue import Enqueued
+from ropewalk.app.node.background.event_catch_up import open_gates
 from ropewalk.app.node.background.event_delivery import deliver_events
 from ropewalk.app.state_machine.execution.scheduler import QueueScheduler
 from ropewalk.app.state_machine.splits.requests import CANCEL_CALL, begin_call
@@ -61,6 +62,8 @@ class GeneratedHistory(RetryingCallers):
         super().__init__(first, random.choice(focus.partitions), seed, is_calm=random.random() < 0.5)
         self._second = apps.build(self.shape, is_second=True) if "deploy" in self.incidents else self.app
         self.serial = SerialRun(apps.build(self.shape, is_second="deploy" in self.incidents, is_model=True).code)
+        # The serial run doesn't know that a late handler sees the rows that had not expired at its event's time.
+        self.awaits_events = not any(each.expires for each in self.shape.tables)
         self._attempts = Random(f"attempts {seed}")
         self.skew_max_ns = random.choice((0, 0, 10**8, 10**9))
         self.copied_per_step, self.swept_per_step = random.choice((7, 40)), random.choice((15, 60))
@@ -254,19 +257,19 @@ class GeneratedHistory(RetryingCallers):
     # The subscriber, and the end.
 
     async def _subscribe(self) -> None:
-        """Deliver events as a node with all leaders does. It restarts whenever it has a new one."""
+        """Deliver events and open gates as a node with all leaders does. It restarts whenever it has a new one."""
         await seconds_pass(self._subscribes_at_s)
         service = self.app.service(work=False, partitions=self.partitions[0].place.partitions)
         leaders: dict[int, LocalPartition] = {}
-        delivery: asyncio.Task[None] | None = None
+        running: list[asyncio.Task[None]] = []
         while True:
             newest = leaders | {n: each.leaders[-1] for n, each in enumerate(self.partitions) if each.leaders}
             if newest != leaders and len(newest) == len(self.partitions):
                 leaders, node = newest, Node(service, [newest[each] for each in sorted(newest)])
                 node.colocated = {apps.NAME: node}
-                if delivery is not None:
-                    delivery.cancel()
-                delivery = self.tasks.create_task(deliver_events(self.app.code, node))
+                for task in running:
+                    task.cancel()
+                running = [*map(self.tasks.create_task, (deliver_events(self.app.code, node), open_gates(node)))]
             await seconds_pass(_POLL_S)
 
     async def settle(self) -> None:

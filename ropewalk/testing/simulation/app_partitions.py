@@ -66,6 +66,9 @@ class AppSimulation(Harness):
     rows from replicas only if it `has_replicas`. `replies` are the serial run's, by request id.
     """
 
+    awaits_events = False
+    """True in a subclass that runs the app's subscriptions, and opens the gates at which timers wait for them."""
+
     def __init__(self, app: App, partitions: int, seed: int, *, is_calm: bool = False) -> None:
         super().__init__(seed, is_calm=is_calm)
         self.app, self.serial = app, SerialRun(app.code)
@@ -215,6 +218,7 @@ class AppSimulation(Harness):
         store, loop, skew_ns = app._machine(shelf, place).store, virtual_loop(), self._skews_ns.get(shelf, 0)
         machine = self._machine_type(app.code, store, place, now_ns=lambda: loop.now_ns() + skew_ns)
         machine.replica_of, machine.is_only_replica = self._replica_of, False
+        machine.awaits_events = self.awaits_events
 
         def pace() -> None:
             is_sweeping = machine.resharder.state.sweep is not None

@@ -14,6 +14,7 @@ from ropewalk.app.database import messages
 from ropewalk.app.database.limits import COMMAND_TIMEOUT_S
 from ropewalk.app.database.messages import Call
 from ropewalk.app.database.store.schema import Schema
+from ropewalk.app.database.transactions.event_gate import MOVE_EVENT_GATE
 from ropewalk.app.database.transactions.expiry import EXPIRE
 from ropewalk.app.database.transactions.transaction import Deferred, Transaction
 from ropewalk.app.errors import AppUsageError, Refuse
@@ -124,7 +125,7 @@ class _RecordingRunner:
         return result
 
     def _note(self, reply: bytes, cause: int, timer: bytes) -> None:
-        if (run := self._last) is not None and run.call.name not in (BEGIN_SPLIT, CANCEL_SPLIT):
+        if (run := self._last) is not None and run.call.name not in (BEGIN_SPLIT, CANCEL_SPLIT, MOVE_EVENT_GATE):
             self._record.results.events.append(Event(COMMITTED, str(len(self._runs)), b"\xc0"))
             self._record.results.published_by.append(0)
             run.time_ns, run.committed_ns = run.time_ns or self._record.time_ns, self._record.time_ns

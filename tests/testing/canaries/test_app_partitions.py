@@ -1,6 +1,7 @@
 """Planted bugs in commands that span partitions, each of which `ropewalk prove --partitions` must catch."""
 
 from dataclasses import dataclass
+from datetime import timedelta
 from typing import Literal
 from uuid import uuid4
 
@@ -81,6 +82,26 @@ def test_nothing_is_found_in_an_app_with_migrations():
         return rows.get(name) or rows.add(Row(name, 1))
 
     assert isinstance(verdict := run_concurrently(app, 0, partitions=2), Passed), verdict
+
+
+def test_timers_run_although_no_subscription_does():
+    app = App("subscriber")
+    rows = app.table(Row)
+
+    @app.command(internal=True)
+    def release(name: Name) -> None:
+        rows.put(Row(name, 0))
+
+    @app.command
+    def hold(name: Name) -> None:
+        release.using(after=timedelta(seconds=1)).enqueue(name)
+
+    @app.subscribe("payments", "paid")
+    def confirm(subject: str, data: int) -> None:
+        rows.put(Row(subject, data))
+
+    assert isinstance(verdict := run_concurrently(app, 0, partitions=2), Passed), verdict
+    assert any("enqueued: release" in each for each in verdict.trace)
 
 
 def test_local_commands_that_ignore_locks(monkeypatch):
