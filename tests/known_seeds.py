@@ -12,7 +12,7 @@ KNOWN_SEEDS = {
     "test_a_planted_bug_is_found[keys without history]": 11,
     "test_a_planted_bug_is_found[moved keys stay visible]": 18,
     "test_a_result_that_is_read_from_a_record_which_never_counts": 6,
-    "test_an_escaped_refusal_that_ends_its_step_is_found": 7,
+    "test_an_escaped_refusal_that_ends_its_step_is_found": 23,
     "test_an_omission_from_the_guides_code_is_found[unknown outcome]": 3,
     "test_an_omission_from_the_guides_code_is_found[version]": 3,
     "test_a_planted_bug_is_found[jobs that are not held]": 11,

@@ -5,7 +5,7 @@ import pytest
 from tests.deploys.histories import DeployHistory
 
 
-@pytest.mark.parametrize("seed", [26, 29])
+@pytest.mark.parametrize("seed", [26, 27])
 def test_each_value_is_right_or_is_refused(seed):
     history = DeployHistory(seed)
     assert history.run() == [], f"Repeat it with: python -m tests.deploys --seed {seed}"
