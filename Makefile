@@ -124,6 +124,7 @@ prove: compile  ## simulate each system under faults: make prove SEEDS=100
 	$(BIN)/python -m ropewalk prove subscribers --seeds $(or $(SEEDS),200)
 	$(BIN)/python -m ropewalk prove media --seeds $(or $(SEEDS),400)
 	$(BIN)/python -m ropewalk prove apps --seeds $(or $(SEEDS),1000)
+	$(BIN)/python -m ropewalk prove attempts --seeds $(or $(SEEDS),200)
 	$(BIN)/python -m ropewalk prove tests.app.state_machine.spanning_commands.contended:app --partitions 4 --seeds $(or $(SEEDS),1000)
 	$(BIN)/python -m tests.generated --seeds $(or $(SEEDS),200)
 	$(BIN)/python -m tests.deploys --seeds $(or $(SEEDS),200)
@@ -141,7 +142,7 @@ prove-cluster: compile  ## two hours of faults on real nodes: make prove-cluster
 		"--nodes 1 --workers 4 --optimistic"; do \
 		$(BIN)/python -m tests.soak $$shape --for $(or $(SECONDS),600) || exit 1; \
 	done
-	for shape in workers "workers --routed" "nodes --routed" "workers --lone" "nodes --lone" optimistic; do \
+	for shape in workers "workers --routed" "nodes --routed" "workers --lone" "nodes --lone" optimistic followers; do \
 		$(BIN)/python -m tests.linearizable $$shape --for $(or $(SECONDS),120) || exit 1; \
 	done
 	$(BIN)/python -m tests.hosting

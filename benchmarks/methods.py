@@ -146,7 +146,8 @@ SUBJECTS: Final = (
         "no rate: it leaves out the network, clients and the engine's servers. Each worker or node has one partition "
         "and 128 callers, or 256 if all share one partition. Keys are random. Jobs are empty, and a workflow has a "
         "command and an empty step. Eight independent servers check the method, and should give 8. "
-        "Real rates are on the real clock.",
+        "Real rates are on the real clock. **The figures of commit 1784de19 are by an earlier method**, without the "
+        "slow clock, and from before followers ran commands.",
     ),
     Subject(
         "Other deployments of several processes",
