@@ -41,7 +41,9 @@ class EffectDigest:
         """Add a command's effects, given their encoded forms."""
         for effect, stored in zip(effects, encoded, strict=False):
             if type(stored) is Message and isinstance(effect, Send | Respond):
-                address, command = f"{effect.to}\0{effect.tag}".encode(errors="surrogatepass"), stored.command
+                # With one partition, nothing has checked that the key is a text.
+                to = effect.to if isinstance(effect.to, str) else ""
+                address, command = f"{to}\0{effect.tag}".encode(errors="surrogatepass"), stored.command
             elif type(stored) is tuple and isinstance(effect, At):
                 address, command = b"%d" % stored[0], stored[2]
             else:
