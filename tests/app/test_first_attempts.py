@@ -11,7 +11,6 @@ from contextlib import ExitStack, asynccontextmanager, closing, contextmanager
 from contextvars import ContextVar
 from datetime import timedelta
 from decimal import Decimal
-from unittest import mock
 
 import pytest
 import uvloop
@@ -238,9 +237,11 @@ def test_a_repeated_read_has_the_request_and_the_outcome_of_an_ordinary_one(monk
                 b.account.call_sync("ada")
             edge.requests, edge.script = [], [*scripts.get(trouble, ())]
             endings.clear()
-            with mock.patch.object(first_attempts, "request_of", wraps=first_attempts.request_of) as built:
+            built, request_of = [], first_attempts.request_of
+            with monkeypatch.context() as patch:
+                patch.setattr(first_attempts, "request_of", lambda *a, **k: built.append(a) or request_of(*a, **k))
                 result = outcome("thread", b.account, "nobody" if trouble == "refusal" else "ada")
-        assert built.called == (not repeats)
+        assert bool(built) == (not repeats)
         ended = {*endings}
         endings.clear()
         requests = [[(name, b"deadline" in name or x) for name, x in each["headers"]] for each in edge.requests]

@@ -72,7 +72,7 @@ def test_a_function_says_what_is_asked(tmp_path: Path) -> None:
     [
         (
             ["bonk"],
-            "'bonk' is not a service. Use MODULE:SERVICE, or one of apps, bank, branches, clinical, cluster, ",
+            "'bonk' is not a service. Use MODULE:SERVICE, or one of apps, attempts, bank, branches, clinical, ",
         ),
         (["no_such:service"], "There is no module 'no_such'"),
         ([f"{MISTAKEN}:soud"], f"{MISTAKEN} has no 'soud'. Its services: {MISTAKEN}:sound, "),

@@ -1,6 +1,5 @@
 """The key of a node is for its own user alone."""
 
-import asyncio
 import fcntl
 import os
 import shutil
@@ -13,6 +12,7 @@ from ropewalk.errors import Rejected
 from ropewalk.net.security import local_key
 from ropewalk.net.security.local_key import folder, kept_key, key_at
 from ropewalk.testing.virtual_time import run_virtual
+from tests.runtime.test_replicas import passed
 
 URL = "http://127.0.0.1:8080"
 
@@ -45,12 +45,12 @@ def test_a_key_outlasts_the_cleaners_of_the_temporary_folder() -> None:
                     fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 os.close(descriptor)
                 shutil.rmtree(folder())
-                await asyncio.sleep(10)
+                await passed(10)
                 assert key_at(URL).key == "secret"
             shutil.rmtree(folder())
             folder().mkdir()
             os.chmod(folder(), 0o777)
-            await asyncio.sleep(10)
+            await passed(10)
             assert not list(folder().iterdir())
 
     run_virtual(main())

@@ -4,7 +4,6 @@ import asyncio
 from contextlib import asynccontextmanager
 from contextvars import ContextVar
 from types import SimpleNamespace
-from unittest.mock import patch
 
 import msgspec
 import pytest
@@ -31,6 +30,7 @@ from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.app.test_queue_splits import split
 from tests.coordination.jobs.test_machine import Queue
 from tests.coordination.workflows.test_dispatch import Runs, S
+from tests.runtime.test_replicas import passed
 from tests.waiting import until
 
 ADA = Holder("/0", "ada", 1)
@@ -44,7 +44,7 @@ def counter():
         begun.append(number)
         for watcher in watchers:
             await watcher(number)
-        await asyncio.sleep(seconds)
+        await passed(seconds)
         return number
 
     @app.workflow(reuse="same")
@@ -78,7 +78,7 @@ async def opened(c, engine=None):
     engine = engine or open_engine("memory:")
     async with open_node(c.app.service(), engine, check=False, clock_ns=virtual_loop().now_ns) as node:
         backend, journal = EmbeddedBackend(node), companion_of(node, SUFFIX, made_by="")
-        await asyncio.sleep(1)
+        await passed(1)
         yield SimpleNamespace(node=node, journal=journal, start=start, result=result, records=records)
 
 
@@ -100,7 +100,7 @@ def test_a_lone_run_of_three_steps_writes_five_records_and_each_step_follows_a_s
             CALLER.set("ada")
             await n.start()
             assert await n.result() == 6
-            await asyncio.sleep(JOB_LEASE_S + 1)
+            await passed(JOB_LEASE_S + 1)
             assert n.records() - before == 5
         assert stored == [([], ""), ([1], ""), ([1, 2], "")]
 
@@ -115,9 +115,11 @@ def test_an_app_that_is_opened_on_a_folder_runs_directly_too(tmp_path):
             await until(lambda: direct_attempt(node, "workflow/add"))
             assert await c.add.call() == 6
 
-    with patch.object(Worker, "start_unclaimed", autospec=True, side_effect=Worker.start_unclaimed) as begin:
+    begun, start = [], Worker.start_unclaimed
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Worker, "start_unclaimed", lambda *a, **k: begun.append(a) or start(*a, **k))
         asyncio.run(main())
-    assert begin.call_count == 1
+    assert len(begun) == 1
 
 
 @pytest.mark.parametrize("is_split", [False, True])
@@ -128,14 +130,14 @@ def test_a_run_that_is_slow_or_waits_becomes_a_job_and_repeats_no_step(arguments
         async with opened(c) as n:
             if is_split:
                 await split(n.node, "workflow/add")
-                await asyncio.sleep(1)
+                await passed(1)
             await n.start(**arguments)
             assert await direct_starts._direct_runs(n.journal.partitions[0], direct_starts.STRONG)
             await n.start(**arguments)
-            await asyncio.sleep(JOB_LEASE_S / 2)
+            await passed(JOB_LEASE_S / 2)
             assert await running(n.node) == ("seconds" in arguments)
             assert await n.result() == 6
-            await asyncio.sleep(1)
+            await passed(1)
             assert (c.begun, await running(n.node)) == ([1, 2, 3], 0)
 
     run_virtual(main())
@@ -147,7 +149,7 @@ def test_a_paused_queue_starts_no_run():
         async with opened(c) as n:
             await queues.submit(n.node, jobs.PauseQueue("workflow/add"))
             await n.start()
-            await asyncio.sleep(60)
+            await passed(60)
             assert not c.begun
             await queues.submit(n.node, jobs.PauseQueue("workflow/add", is_paused=False))
             assert await n.result() == 6
@@ -186,7 +188,7 @@ def test_a_run_whose_start_has_lost_its_reply_waits_for_no_lease(monkeypatch):
         c = counter()
         async with opened(c) as n:
             await n.start()
-            await asyncio.sleep(1)
+            await passed(1)
             assert c.begun == [1, 2, 3]
 
     monkeypatch.setattr(direct_starts, "call_companion", losing_the_grant)

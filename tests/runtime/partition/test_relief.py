@@ -7,6 +7,7 @@ import pytest
 from ropewalk.net.resilience.admission import Priority
 from ropewalk.runtime.partition.relief import CROWD, LeaderRelief
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
+from tests.runtime.test_replicas import passed
 
 
 @pytest.mark.parametrize(
@@ -18,7 +19,7 @@ def test_the_leaders_own_callers_wait_only_for_a_reason(load, followers, silent_
         virtual_loop().simulated_load, relief = load, LeaderRelief()
         for number in range(followers):
             relief.note_follower(b"%d" % number, 10_000)
-        await asyncio.sleep(silent_s)
+        await passed(silent_s)
         return relief.delay_s(CROWD, 10, Priority.INTERACTIVE)
 
     assert run_virtual(delay_s()) == (0.1 if is_delayed else 0)
@@ -30,7 +31,8 @@ def test_the_leaders_own_callers_wait_only_for_a_reason(load, followers, silent_
 )
 def test_only_a_crowd_gives_way_and_keeps_most_of_its_time(deadline_s, priority, left_s):
     async def send(deadline_s):
-        return await asyncio.sleep(0.001, deadline_s)
+        await passed(0.001)
+        return deadline_s
 
     async def scenario():
         virtual_loop().simulated_load, relief = 1, LeaderRelief()
@@ -49,9 +51,9 @@ def test_a_saturated_leader_is_crowded_for_a_while_after_many_calls_at_once():
         relief.note_calls(1)
         assert not relief.is_crowded
         relief.note_calls(CROWD)
-        await asyncio.sleep(1)
+        await passed(1)
         assert relief.is_crowded
-        await asyncio.sleep(10)
+        await passed(10)
         virtual_loop().simulated_load = 0.5
         relief.note_calls(CROWD)
         assert not relief.is_crowded

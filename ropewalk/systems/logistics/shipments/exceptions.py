@@ -174,7 +174,7 @@ def without_cleared(steps: Sequence[Step], get: Get) -> list[Step]:
             faults = {*event.lasting_faults}
             if sound_us <= step.time_us:
                 faults.add(event.passing_fault or event.condition)
-            if any(unset_us.get(each, _NEVER_US) <= step.time_us for each in faults):
+            if any(unset_us.get(each, _NEVER_US) <= step.time_us for each in sorted(faults)):
                 kept.append(step)
             elif (rank := event.plain_rank) is not None:
                 kept.append(Step(step.time_us, rank, step.event))

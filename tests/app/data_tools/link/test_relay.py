@@ -21,7 +21,7 @@ from ropewalk.errors import NotAccepted
 from ropewalk.storage.local.shared_memory import SharedMemory
 from tests.app.data_tools.link.conftest import OUTBOX
 from tests.app.data_tools.link.rentals import rentals
-from tests.waiting import until_sync
+from tests.waiting import until, until_sync
 
 
 def wait_until_equal(app, team, query="SELECT id, name FROM customer ORDER BY id"):
@@ -53,8 +53,7 @@ def test_a_table_is_copied_and_then_followed(app, team):
 def test_only_the_readers_of_an_atomic_table_wait_for_its_copies(team, monkeypatch, tmp_path, partitions, atomic):
     async def paused_pages(source, database):
         is_copying.set()
-        while not may_copy.is_set():
-            await asyncio.sleep(0.01)
+        await until(may_copy.is_set)
         async for page in pages(source, database):
             yield page
 

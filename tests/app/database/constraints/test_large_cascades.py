@@ -19,6 +19,7 @@ from tests.app.database.constraints.forum import delay_timers
 from tests.app.database.constraints.test_deploys import timers
 from tests.app.database.constraints.test_late_timers import layouts, stored
 from tests.app.database.constraints.test_rules import running
+from tests.runtime.test_replicas import passed
 
 
 @dataclass
@@ -118,7 +119,7 @@ def test_held_data_finishes_a_cascade_and_runs_no_other_timer(monkeypatch):
             await join.call(1, 9)
             await d.erase.call(1)
             await join.call(1, 9)
-            await asyncio.sleep(5)
+            await passed(5)
             with pytest.raises(Refuse, match="exists"):
                 await join.call(1, 0)
 

@@ -28,6 +28,7 @@ from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.app.node.effects.journals import settle
 from tests.app.test_cancelled_timers import load_sample
+from tests.runtime.test_replicas import passed
 from tests.waiting import until
 
 DAY_NS = 86_400 * 10**9
@@ -154,11 +155,11 @@ def test_a_sweep_leaves_only_the_replies_of_unfinished_work(no_receipts, monkeyp
                 await w.job.call(name)
                 await w.award.call("credit", name)
             assert len(stored_in(node)) == 8
-            await asyncio.sleep(FIRST_SWEEP_S + 1)
+            await passed(FIRST_SWEEP_S + 1)
             assert sorted(each[-11:] for each in stored_in(node)) == [b'ada has 50"', b'eve has 50"']
             w.failing.remove("ada")
             await client.submit(node, RetryJobs([dead.id]))
-            await asyncio.sleep(61)
+            await passed(61)
             assert [each[-11:] for each in stored_in(node)] == [b'eve has 50"']
 
     monkeypatch.setattr(step_replies, "_PAGE_ROWS", 3)
@@ -253,7 +254,7 @@ def test_a_retry_gets_its_first_reply_after_another_app_has_migrated_the_argumen
     async def main():
         async with opened(old.shop, engine, together=[old.bank], partitions=partitions):
             ids = [(await old.pay.start(each)).id for each in range(4)]
-            await asyncio.sleep(10)
+            await passed(10)
         async with opened(new.shop, engine, together=[new.bank], partitions=partitions) as node:
             await client.submit(node, RetryJobs(ids))
             return sorted([await new.pay.run_with_id(each).result() for each in ids])

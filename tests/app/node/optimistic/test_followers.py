@@ -292,7 +292,7 @@ def test_only_a_near_follower_reserves_times(round_trip_s, is_attempted, monkeyp
     ask = MemoryRpcTransport.ask
 
     async def far_ask(transport, name, request, *, deadline_s):
-        await asyncio.sleep(round_trip_s)
+        await passed(round_trip_s)
         return await ask(transport, name, request, deadline_s=deadline_s)
 
     async def scenario():

@@ -3,7 +3,6 @@
 import asyncio
 from pathlib import Path
 from typing import Any
-from unittest.mock import ANY
 
 import pytest
 
@@ -175,7 +174,8 @@ def test_variants_that_share_a_sku_are_found_by_handle_and_options() -> None:
         assert (errors(result), "share: 1 ('TEE')" in result["warnings"][0]) == ([], True)
         assert await variants() == {"Tee - S": (100, 1), "Tee - L": (200, 2), "Cap": (300, 3)}
         for row in ("cap,Cap,,,TEE,4.00,3", "tee,Tee,Size,L,TEE,5.00,2"):
-            assert await shop.load(row) == {"variants": 1, "errors": [], "changed": 1, "changes": [ANY]}
+            loaded = await shop.load(row)
+            assert (len(loaded.pop("changes")), loaded) == (1, {"variants": 1, "errors": [], "changed": 1})
         counts = await shop.upload("/stocktake", "Handle,Option1 Value,SKU,On hand", "tee,L,TEE,7", "cap,,TEE,8")
         assert errors(counts) == []
         assert await variants() == {"Tee - S": (100, 1), "Tee - L": (500, 7), "Cap": (400, 8)}
