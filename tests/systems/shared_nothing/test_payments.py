@@ -87,11 +87,8 @@ def test_payments_survives_the_replacement_of_every_machine(tmp_path):
         through_replacements(cluster.nodes, cluster.replace, write, read)
         until_sync(cluster.is_verified, every_s=PAUSE_S)
 
-        # The operator forgets the key on the next new machine.
+        # The operator forgets the key on the next new machine, which opens the sealed one in the log.
         cluster.copied = []
-        first.kill()
-        first.wipe()
-        cluster.start_node(first)
-        assert until_sync(first.process.poll, every_s=PAUSE_S) == 1
-        assert "There is no card key" in first.disk.with_suffix(".log").read_text()
-        assert not (first.work / "card.key").exists()
+        cluster.replace(first)
+        assert "card_key" not in first.attention()
+        assert "00 approved" in purchase(first, 0)
