@@ -6,7 +6,7 @@ Checked by: tests/app/test_calls.py
 import asyncio
 import os
 import random
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from ropewalk.app.callables.calls.functions import Function, Options, Query, request_id_for
@@ -194,7 +194,9 @@ async def _on(loop: asyncio.AbstractEventLoop, work: Awaitable[T]) -> T:
     async def run() -> T:
         return await work
 
-    return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(run(), loop))
+    # A wrapper that is cancelled before its first step would leave a coroutine that was never awaited.
+    coroutine = work if isinstance(work, Coroutine) else run()
+    return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(coroutine, loop))
 
 
 def _is_in_job() -> bool:
