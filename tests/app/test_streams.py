@@ -16,7 +16,7 @@ from fastapi import Depends, FastAPI, Request
 from ropewalk import App, Flow, Refuse, RetryAfter
 from ropewalk.access import Caller
 from ropewalk.app import AppUsageError
-from ropewalk.coordination.jobs import client
+from ropewalk.coordination.jobs import client, streams
 from ropewalk.coordination.jobs.messages import AppendItems, CancelJobs, SplitQueue
 from ropewalk.coordination.jobs.state import STREAMS
 from ropewalk.errors import Failed, Rejected
@@ -107,6 +107,31 @@ def test_a_reader_sees_items_while_the_job_runs_and_a_retry_withdraws_them():
         return seen
 
     assert asyncio.run(main()) == [(1, "try 1", False), (2, None, True), (3, "try 2", False), (4, " ends", False)]
+
+
+@pytest.mark.parametrize(
+    ("words", "expected"),
+    [("abc", [(3, "c", False)]), ("a", [(0, None, True), (1, "a", False)]), ("", [(0, None, True)])],
+)
+def test_a_reader_that_comes_before_the_first_items_gets_what_a_later_one_gets(words, expected, monkeypatch):
+    app, has_asked, page = App("desk"), asyncio.Event(), streams.page
+    monkeypatch.setattr(streams, "page", lambda *args: has_asked.set() or page(*args))
+
+    @app.job
+    async def draft() -> AsyncIterator[str]:
+        await has_asked.wait()
+        for word in words:
+            yield word
+
+    async def read(run) -> list[tuple]:
+        return [(each.number, each.value, each.is_reset) async for each in run.watch(after=2)]
+
+    async def main() -> list[list[tuple]]:
+        async with asyncio.timeout(120), app.open("memory:"):
+            run = await draft.start()
+            return [await read(run), await read(run)]
+
+    assert asyncio.run(main()) == [expected, expected]
 
 
 def test_a_cancelled_job_keeps_its_items_and_can_write_no_more():

@@ -129,6 +129,9 @@ def page(store: OrderedStore, query: GetItems) -> ItemPage:
     """Return a reader's next items. One whose cursor is of another stream, or before the last reset, begins anew."""
     prefix = _prefix(query.queue, query.id)
     head = _HEADS.decode(row) if (row := store.get(prefix)) else Head(0, 0)
+    if query.after and not (query.origin or head.base or head.count):
+        # A number without an origin can't be judged before the first items.
+        return ItemPage(after=query.after)
     position = query.after - head.base
     is_foreign = query.after > 0 and query.origin not in (0, head.origin)
     is_reset = is_foreign or not 0 <= position <= head.count
