@@ -98,7 +98,7 @@ def served(
 ) -> Iterator[Served]:
     """Run `python -m ARGUMENTS --port FREE` until the block ends, which begins when /health answers.
 
-    With `access`, an access folder is created there if there is none, and requests use TLS and its admin's key.
+    `access` names an access folder, which is created if it is missing. Requests then use TLS and the admin's key.
     """
     port = port or free_ports(1)[0]
     url, began = f"http://127.0.0.1:{port}", time.perf_counter()

@@ -54,7 +54,7 @@ class PageRead(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Effects(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What a command adds to its record besides writes: see `AppEvaluation.keep`."""
+    """The parts of a command's record other than its writes: see `AppEvaluation.keep`."""
 
     events: list[Event]
     sent: list[Message]

@@ -1,4 +1,4 @@
-"""What a caller over HTTP learns of a refusal's subclass.
+"""The details of a `Refuse` subclass that are sent to HTTP callers.
 
     plain HTTP                                           nothing
     `connect`                                            its name
