@@ -11,9 +11,9 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-from tools.reference.measured import Figure, figures_in, rounded
+from tools.reference.measured import COMMANDS, WORKFLOWS, Figure, figures_in, rounded
 
-PAGES: Final = ("docs/operations/advise.md",)
+PAGES: Final = ("README.md", "docs/operations/advise.md")
 
 SHOP_FIGURES: Final = "ropewalk/systems/commerce/measured.json"
 """The figures of the shop's note in the advisor."""
@@ -33,6 +33,8 @@ def inline_figures(results: Path) -> dict[str, str]:
     saved = figures_in(results)
     checkouts, fix_ms = saved[Figure(_CHECKOUTS)], saved[Figure(f"{_FLEET}: processor time")]
     values = {
+        "commands_speedup": saved[COMMANDS.ours] / saved[COMMANDS.theirs],
+        "workflows_speedup": saved[WORKFLOWS.ours] / saved[WORKFLOWS.theirs],
         "checkouts": checkouts,
         "checkouts_simulated": saved[Figure("checkouts completed with a simulated payment, 64 connections")],
         "checkouts_workers": saved[Figure("checkouts: upper bound of 4 workers against one")],

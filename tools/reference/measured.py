@@ -44,13 +44,16 @@ _FASTAPI: Final = "FastAPI, asyncpg and PostgreSQL 15"
 _REPORTS: Final = "1,000,000 orders, five reports by app.sql, against PostgreSQL"
 _LOOP: Final = "1,000,000 orders, a sum by a loop in Python, against PostgreSQL"
 
+COMMANDS: Final = _rates(
+    "Small transactions over HTTP, 64 callers", "commands/s", _FASTAPI, f"app: ropewalk serve, against {_FASTAPI}"
+)
+WORKFLOWS: Final = _rates(
+    "Workflows of three steps, many at once", "runs/s", "DBOS", "workflows: three steps, against DBOS at its best"
+)
+
 HEADLINES: Final = (
-    _rates(
-        "Small transactions over HTTP, 64 callers", "commands/s", _FASTAPI, f"app: ropewalk serve, against {_FASTAPI}"
-    ),
-    _rates(
-        "Workflows of three steps, many at once", "runs/s", "DBOS", "workflows: three steps, against DBOS at its best"
-    ),
+    COMMANDS,
+    WORKFLOWS,
     Headline(
         "Five SQL reports on a million orders, under load",
         "ms",
