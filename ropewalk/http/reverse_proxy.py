@@ -40,7 +40,7 @@ from ropewalk.http.problems import problem_response
 from ropewalk.http.public_urls import headers_to_forward
 from ropewalk.http.requests import deadline_s_of, header, stream_of
 from ropewalk.http.responses import respond
-from ropewalk.net.happy_eyeballs import open_connection
+from ropewalk.net.happy_eyeballs import connect, resolve
 from ropewalk.net.http_client.connection import HttpConnection, Response
 from ropewalk.net.resilience.bulkhead import Bulkhead
 from ropewalk.net.resilience.client import Client
@@ -194,8 +194,9 @@ class Upstream:
         failures: list[ssl.SSLCertVerificationError] = []
         for name in dict.fromkeys(names):
             try:
-                connection = await open_connection(
-                    lambda: HttpConnection(FORWARDED_BYTES_MAX), self._host, self._port, tls=self._tls, tls_name=name
+                connected = await connect(await resolve(self._host, self._port))
+                connection = await HttpConnection.open(
+                    connected, tls=self._tls, tls_name=name or self._host, body_bytes_max=FORWARDED_BYTES_MAX
                 )
             except ssl.SSLCertVerificationError as error:
                 failures.append(error)

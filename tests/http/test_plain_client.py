@@ -10,7 +10,6 @@ import pytest
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.http.clients.httpx_clients import WITHOUT_KEY
 from ropewalk.http.clients.plain_client import PlainClient, is_plain
-from ropewalk.http.clients.portable_client import PortableClient
 from ropewalk.http.clients.transport import HttpRequest, HttpTarget
 from ropewalk.net.resilience.deadlines import deadline_in
 
@@ -20,8 +19,8 @@ LAST = b"HTTP/1.1 200 OK\r\nconnection: close\r\ntransfer-encoding: chunked\r\n\
 
 @pytest.fixture(params=["plain", "portable"])
 def scripted(request):
-    kinds = {"plain": partial(PlainClient, auth=None), "portable": partial(PortableClient, credentials=WITHOUT_KEY)}
-    return partial(scripted_client, kinds[request.param])
+    kind = partial(PlainClient, credentials=WITHOUT_KEY, is_portable=request.param == "portable")
+    return partial(scripted_client, kind)
 
 
 @asynccontextmanager

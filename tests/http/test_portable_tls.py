@@ -5,7 +5,8 @@ import socket
 import ssl
 from contextlib import closing
 
-from ropewalk.net.http_client.portable_connection import PortableConnection
+from ropewalk.net.happy_eyeballs import connect, resolve
+from ropewalk.net.http_client.connection import HttpConnection
 from ropewalk.net.security.certificates import Authority
 
 
@@ -35,7 +36,10 @@ def test_a_server_gets_the_certificate_that_it_asks_for_after_the_request(tmp_pa
             return peer.getpeercert()["subject"]
 
     async def ask(port):
-        with closing(await PortableConnection.open("127.0.0.1", port, client)) as connection:
+        connected = await connect(await resolve("127.0.0.1", port))
+        with closing(
+            await HttpConnection.open(connected, tls=client, tls_name="127.0.0.1", is_portable=True)
+        ) as connection:
             response = await connection.ask(b"GET / HTTP/1.1\r\n\r\n")
             await connection.ask(b"GET / HTTP/1.1\r\n\r\n")
             return response.status

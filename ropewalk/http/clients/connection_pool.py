@@ -24,7 +24,6 @@ import msgspec
 
 from ropewalk.host.background_loop import thread_safe_clock
 from ropewalk.http.clients.plain_client import PlainClient
-from ropewalk.http.clients.portable_client import PortableClient
 from ropewalk.http.clients.worker_identity import WORKER, WorkerId, worker_in
 
 Http = httpx.AsyncClient | PlainClient
@@ -126,16 +125,16 @@ class ConnectionPool:
                 return self._idle.pop(place).http
         return self.open()
 
-    def borrow(self, worker: WorkerId | None, *, discovers: bool) -> PortableClient | None:
+    def borrow(self, worker: WorkerId | None, *, discovers: bool) -> PlainClient | None:
         """Return the connection that `take` would give a repeatable request, if it is open and portable."""
         with self._lock:
             place = None if worker is None else self._place_of(worker)
             if place is None and not (discovers and self.may_discover()):
                 place = self._spare_place()
-            if place is None or not isinstance(http := self._idle[place].http, PortableClient):
+            if place is None or not isinstance(http := self._idle[place].http, PlainClient):
                 return None
-            if http.cookies:
-                # Only `request` sends them.
+            if not http.is_portable or http.cookies:
+                # Only `request` sends cookies.
                 return None
             del self._idle[place]
         if http.check_reusable():
@@ -143,7 +142,7 @@ class ConnectionPool:
         http.close()
         return None
 
-    def give_back(self, http: PortableClient) -> None:
+    def give_back(self, http: PlainClient) -> None:
         """Return a borrowed connection after it has delivered a response."""
         http.mark_answered()
         with self._lock:
@@ -163,7 +162,7 @@ class ConnectionPool:
             self._connect_directly, self._nodes = None, {}
         with self._lock:
             self._idle.append(_Idle(http, self.now_s(), http.worker if isinstance(http, PlainClient) else None))
-            if self._idle[0].is_stale and (self._nodes or isinstance(http, PortableClient)):
+            if self._idle[0].is_stale and (self._nodes or (isinstance(http, PlainClient) and http.is_portable)):
                 surplus = self._idle.pop(0)
             elif not self._has_room_for(len(self._idle)):
                 surplus = self._idle.pop(self._spare_places()[0])

@@ -44,11 +44,10 @@ from ropewalk.http.clients.httpx_clients import (
     wants_local_key,
 )
 from ropewalk.http.clients.plain_client import PlainClient, is_direct, is_plain
-from ropewalk.http.clients.portable_client import PortableClient
 from ropewalk.http.clients.worker_identity import WorkerId
 from ropewalk.http.problems import INTERNAL_ERROR, MEDIA_TYPE, REFUSAL, Problem
 from ropewalk.http.typed_routes import members
-from ropewalk.net.http_client import portable_connection
+from ropewalk.net.http_client.connection import can_wait_sync
 from ropewalk.net.http_client.sender import seconds_of
 from ropewalk.net.resilience.client import Client
 from ropewalk.net.resilience.deadlines import Deadline, deadline_in
@@ -140,7 +139,7 @@ class FirstAttempt:
     It ends in one of three ways: its caller calls `finish` or `abandon`, or its target takes it over.
     """
 
-    def __init__(self, request: HttpRequest, url: str, pool: ConnectionPool, http: PortableClient) -> None:
+    def __init__(self, request: HttpRequest, url: str, pool: ConnectionPool, http: PlainClient) -> None:
         self.request = request
         self.url = url
         self.http = http
@@ -414,12 +413,10 @@ async def service_at(
     trusted = trusted or credentials.tls_context(url)
     timeout = httpx.Timeout(None, connect=_CONNECT_S)
     plain = is_plain(url)
-    is_portable = lends and is_direct(url) and portable_connection.is_supported()
+    is_portable = lends and is_direct(url) and can_wait_sync()
 
     def connect_directly() -> PlainClient:
-        if is_portable:
-            return PortableClient(url, connect_s=_CONNECT_S, credentials=credentials, tls=trusted)
-        return PlainClient(url, connect_s=_CONNECT_S, auth=credentials.auth(url), tls=trusted)
+        return PlainClient(url, connect_s=_CONNECT_S, credentials=credentials, tls=trusted, is_portable=is_portable)
 
     def connect() -> Http:
         if plain or is_portable:

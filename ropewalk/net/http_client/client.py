@@ -17,14 +17,14 @@ import socket
 import ssl
 from base64 import b64encode
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from importlib.metadata import version
-from typing import Final, NamedTuple, cast
+from typing import Final, NamedTuple
 from urllib.parse import SplitResult, unquote, urlsplit
 from urllib.request import getproxies_environment
 
 from ropewalk.errors import Rejected, reason_of
-from ropewalk.net.happy_eyeballs import Resolve, connect, open_transport, resolve
+from ropewalk.net.happy_eyeballs import Resolve, connect, resolve
 from ropewalk.net.http_client.connection import HttpConnection
 from ropewalk.net.http_client.egress_policy import is_listed, is_public, needs_no_proxy
 from ropewalk.net.http_client.sender import Answer
@@ -176,19 +176,16 @@ class HttpSender:
                 raise OSError(_REFUSED.format(", ".join(refused)))
         connected = await connect(addresses)
         if proxy is not None and is_tls:
-            return await _through(connected, server, tls=cast(ssl.SSLContext, self._tls))
+            await _open_tunnel(connected, server, proxy)
         tls = self._tls if is_tls else None
-        _, connection = await open_transport(
-            lambda: HttpConnection(RESPONSE_BYTES_MAX), connected, tls=tls, tls_name=host
-        )
-        return connection
+        return await HttpConnection.open(connected, tls=tls, tls_name=host, body_bytes_max=RESPONSE_BYTES_MAX)
 
     async def _ask_on(
         self, connection: HttpConnection, target: _Target, request: bytes, *, until_s: float
     ) -> Answer | None:
         """Send a request on a connection. Return None if the connection closed before any response."""
         try:
-            response = await connection.ask(request, until_s=until_s)
+            response = await connection.ask(request, timeout_s=until_s - asyncio.get_running_loop().time())
             if response is None or not response.status:
                 return response and Answer(0, response.why)
             return Answer(response.status, retry_after=response.header(b"retry-after"))
@@ -208,44 +205,24 @@ def _close_all(connections: Iterable[HttpConnection]) -> None:
         connection.close()
 
 
-class _Tunnel(asyncio.Protocol):
-    """The protocol that reads a proxy's response to CONNECT."""
-
-    def __init__(self) -> None:
-        self.answer: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
-        self._read = b""
-
-    def data_received(self, data: bytes) -> None:
-        self._read += data
-        if not self.answer.done() and (b"\r\n\r\n" in self._read or len(self._read) > RESPONSE_BYTES_MAX):
-            self.answer.set_result(self._read)
-
-    def connection_lost(self, error: Exception | None) -> None:
-        if not self.answer.done():
-            self.answer.set_result(str(error or "").encode())
-
-
-async def _through(connected: socket.socket, server: _Server, *, tls: ssl.SSLContext) -> HttpConnection:
-    """Open a TLS connection to a server through a proxy's CONNECT tunnel (RFC 9110, 9.3.6)."""
-    loop, proxy = asyncio.get_running_loop(), cast(_Proxy, server.proxy)
-    transport, tunnel = await open_transport(_Tunnel, connected)
+async def _open_tunnel(connected: socket.socket, server: _Server, proxy: _Proxy) -> None:
+    """Have a proxy pass a connection on to a server (RFC 9110, 9.3.6). Closes it and raises OSError on failure."""
+    loop = asyncio.get_running_loop()
     place = f"[{server.host}]:{server.port}" if ":" in server.host else f"{server.host}:{server.port}"
-    secured = None
-    try:
-        asked = f"CONNECT {place} HTTP/1.1\r\nhost: {place}\r\nuser-agent: {_AGENT}\r\n{proxy.header}\r\n"
-        transport.write(asked.encode("latin-1"))
-        status = (await tunnel.answer).partition(b"\r\n")[0].decode("latin-1")
+    request = f"CONNECT {place} HTTP/1.1\r\nhost: {place}\r\nuser-agent: {_AGENT}\r\n{proxy.header}\r\n"
+    with ExitStack() as on_failure:
+        on_failure.enter_context(connected)
+        await loop.sock_sendall(connected, request.encode("latin-1"))
+        head = b""
+        while b"\r\n\r\n" not in head and len(head) <= RESPONSE_BYTES_MAX:
+            data = await loop.sock_recv(connected, RESPONSE_BYTES_MAX)
+            if not data:
+                break
+            head += data
+        status = head.partition(b"\r\n")[0].decode("latin-1")
         if status.split(" ")[1:2] != ["200"]:
             raise OSError(f"the proxy {proxy.host}:{proxy.port} answered {status or 'nothing'!r}")
-        connection = HttpConnection(RESPONSE_BYTES_MAX)
-        secured = await loop.start_tls(transport, connection, tls, server_hostname=server.host)
-    finally:
-        if secured is None:
-            transport.abort()
-    if secured is None:
-        raise OSError("the connection closed before TLS was established")
-    connection.connection_made(secured)
-    return connection
+        on_failure.pop_all()
 
 
 def _proxy(url: str) -> _Proxy:

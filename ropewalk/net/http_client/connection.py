@@ -1,15 +1,27 @@
 """One connection to an HTTP/1.1 server, with at most one request in flight.
 
-It parses with httptools, as uvicorn does. `HttpSender` posts webhooks over such connections, and
-`http/reverse_proxy.py` passes on requests.
+Its socket never blocks, httptools parses the responses, and TLS runs on memory buffers, as in asyncio.
 
-Checked by: tests/net/http_client/test_client.py, tests/http/test_reverse_proxy.py
+An ordinary connection stays registered with the event loop of its first request, which notices when the server closes
+it. A *portable* one is registered only during a wait, so one thread can send a request and another read the rest.
+
+Promise:    a wait that times out loses nothing: another wait can continue it.
+Not given:  use by two threads at once; noticing that a portable connection was closed, before `check_open`.
+Checked by: tests/net/http_client/test_client.py, tests/http/test_plain_client.py, tests/app/test_first_attempts.py
 """
 
 import asyncio
-from typing import Final, NamedTuple, cast
+import select
+import socket
+import ssl
+import sys
+import time
+from contextlib import ExitStack, suppress
+from typing import Final, NamedTuple, Self
 
 import httptools
+
+_READ_BYTES: Final = 65_536
 
 _FINAL_STATUS: Final = 200
 """The lowest final status. Lower ones are interim responses (100 Continue, 103 Early Hints)."""
@@ -36,78 +48,253 @@ class Response(NamedTuple):
         return ""
 
 
-class HttpConnection(asyncio.Protocol):
+def can_wait_sync() -> bool:
+    """Return False under eventlet, which has no `poll`."""
+    return hasattr(select, "poll")
+
+
+class HttpConnection:
     """An HTTP/1.1 client connection. It stops reading a body that exceeds `body_bytes_max`."""
 
-    def __init__(self, body_bytes_max: int) -> None:
+    def __init__(self, connected: socket.socket, *, body_bytes_max: int, is_portable: bool) -> None:
+        self._socket = connected
         self._body_bytes_max = body_bytes_max
-        self._transport: asyncio.Transport
-        self._reading = ResponseParser(body_bytes_max)
-        self._answer: asyncio.Future[Response | None] | None = None
+        self._is_portable = is_portable
+        self._tls: _Tls | None = None
+        self._unsent = memoryview(b"")
+        self._parser: ResponseParser | None = None
+        """Present while a response is awaited."""
         self._is_open = True
+        self._loop: asyncio.AbstractEventLoop | None = None
+        """The loop that watches the socket for reading, and also for writing if `_is_writing`."""
+        self._is_writing = False
+        self._waiter: asyncio.Future[None] | None = None
+        self.response: Response | None = None
+        """The response to `send`, after the wait. None if the connection closed before any arrived."""
         self.error: Exception | None = None
         """The reason why the connection was lost."""
 
-    async def ask(self, request: bytes, *, until_s: float | None = None) -> Response | None:
-        """Send a request and return its response, or None if the connection closed before any arrived.
-
-        Raises TimeoutError if the response is not complete by `until_s`, on the event loop's clock.
-        """
-        if not self._is_open:
-            return None
-        loop = asyncio.get_running_loop()
-        self._reading = ResponseParser(self._body_bytes_max)
-        self._answer = loop.create_future()
-        self._transport.write(request)
-        if until_s is None:
-            return await self._answer
-        # A fifth of what `asyncio.timeout_at` costs, and webhooks do this for every message.
-        timer = loop.call_at(until_s, self._give_up, self._answer)
-        try:
-            return await self._answer
-        finally:
-            timer.cancel()
+    @classmethod
+    async def open(
+        cls,
+        connected: socket.socket,
+        *,
+        tls: ssl.SSLContext | None = None,
+        tls_name: str = "",
+        body_bytes_max: int = sys.maxsize,
+        is_portable: bool = False,
+    ) -> Self:
+        """Take over a connected socket. Raises OSError, as for a certificate that is not valid for `tls_name`."""
+        with ExitStack() as on_failure:
+            on_failure.enter_context(connected)
+            connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, True)
+            connection = cls(connected, body_bytes_max=body_bytes_max, is_portable=is_portable)
+            if tls is not None:
+                connection._tls = _Tls(tls, tls_name)
+                await connection._tls.handshake(connected)
+            on_failure.pop_all()
+        return connection
 
     @property
     def is_idle(self) -> bool:
-        """Return whether the connection is open and free for another request."""
-        return self._is_open and self._answer is None
+        """True if the connection is free for another request, and not known to be closed."""
+        return self._is_open and self._parser is None
+
+    def check_open(self) -> bool:
+        """Close an idle connection and return False if the server has closed it, or has sent something unasked."""
+        try:
+            self._receive()
+        except BlockingIOError:
+            return self._is_open
+        except OSError as error:
+            self.error = error
+        self.close()
+        return False
+
+    async def ask(self, request: bytes, *, timeout_s: float | None = None) -> Response | None:
+        """Send a request and return its response, or None if the connection closed before any arrived.
+
+        Raises TimeoutError if the response is not complete in time.
+        """
+        if not self._is_open:
+            return None
+        self.send(request)
+        await self.wait(timeout_s)
+        if self._parser is not None:
+            raise TimeoutError
+        response, self.response = self.response, None
+        return response
+
+    def send(self, request: bytes) -> None:
+        """Send as much of a request as the socket takes. The waits send the rest."""
+        self.response = None
+        self._unsent = memoryview(request if self._tls is None else self._tls.encrypt(request))
+        self._write()
+        self._parser = ResponseParser(self._body_bytes_max)
+
+    def wait_sync(self, timeout_s: float) -> None:
+        """Block until the response is complete, the connection ends, or the timeout passes."""
+        ends_s = time.monotonic() + timeout_s
+        # Looked up now, since gevent replaces it.
+        poll = select.poll()
+        while self._parser is not None and timeout_s > 0:
+            poll.register(self._socket, select.POLLIN | select.POLLOUT if self._unsent else select.POLLIN)
+            poll.poll(timeout_s * 1e3)
+            self._advance()
+            timeout_s = ends_s - time.monotonic()
+
+    async def wait(self, timeout_s: float | None = None) -> None:
+        """Do as `wait_sync` does, on the running loop."""
+        if self._parser is None:
+            return
+        loop = self._loop
+        if loop is None:
+            loop = self._loop = asyncio.get_running_loop()
+            loop.add_reader(self._socket.fileno(), self._on_ready)
+        if self._unsent:
+            self._watch_writes(loop)
+        self._waiter = loop.create_future()
+        # A fifth of what `asyncio.timeout` costs, and webhooks do this for every message.
+        timer = None if timeout_s is None else loop.call_later(timeout_s, self._on_timeout)
+        try:
+            await self._waiter
+        finally:
+            if timer is not None:
+                timer.cancel()
+            if self._is_portable:
+                self._leave_loop()
 
     def close(self) -> None:
-        """Abort the connection."""
+        """Close the socket. A wait on the loop ends, and `wait_sync` must not be in progress."""
         self._is_open = False
-        self._transport.abort()
+        self._leave_loop()
+        self._socket.close()
+        self._parser = None
+        self._wake()
 
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Store the transport."""
-        self._transport = cast(asyncio.Transport, transport)
-
-    def data_received(self, data: bytes) -> None:
-        """Parse the next bytes of the response."""
-        if self._answer is None:
-            # Nothing was asked: the next answer must not be taken for this.
-            self.close()
+    def _on_ready(self) -> None:
+        if self._parser is None:
+            # Nothing was asked, and the next response must not be taken for this.
+            self.check_open()
             return
-        self._reading.feed(data)
-        if self._reading.is_over:
-            self._finish(self._reading.response())
-            if not self._reading.keeps_connection:
-                self.close()
+        self._advance()
+        if self._loop is not None and (self._unsent or self._is_writing):
+            self._watch_writes(self._loop)
+        if self._parser is None:
+            self._wake()
 
-    def connection_lost(self, error: Exception | None) -> None:
-        """Finish the pending request with whatever arrived before the connection closed."""
-        self._is_open, self.error = False, error
-        self._finish(self._reading.response_at_end(error))
+    def _on_timeout(self) -> None:
+        # A loop that was blocked may run this before it looks at the socket.
+        if self._parser is not None:
+            self._on_ready()
+        self._wake()
 
-    @staticmethod
-    def _give_up(answer: "asyncio.Future[Response | None]") -> None:
-        if not answer.done():
-            answer.set_exception(TimeoutError())
+    def _wake(self) -> None:
+        if self._waiter is not None and not self._waiter.done():
+            self._waiter.set_result(None)
 
-    def _finish(self, response: Response | None) -> None:
-        if self._answer is not None and not self._answer.done():
-            self._answer.set_result(response)
-        self._answer = None
+    def _watch_writes(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Have the loop report room in the socket, for as long as something is unsent."""
+        if self._unsent and not self._is_writing:
+            loop.add_writer(self._socket.fileno(), self._on_ready)
+        elif self._is_writing and not self._unsent:
+            loop.remove_writer(self._socket.fileno())
+        self._is_writing = bool(self._unsent)
+
+    def _leave_loop(self) -> None:
+        if self._loop is None:
+            return
+        self._loop.remove_reader(self._socket.fileno())
+        if self._is_writing:
+            self._loop.remove_writer(self._socket.fileno())
+        self._loop, self._is_writing = None, False
+
+    def _advance(self) -> None:
+        """Write and read what is possible without waiting."""
+        if (parser := self._parser) is None:
+            return
+        if self._unsent:
+            self._write()
+        try:
+            if data := self._receive():
+                parser.feed(data)
+        except BlockingIOError:
+            return
+        except (OSError, httptools.HttpParserUpgrade) as error:
+            self.error = error
+            data = b""
+        if parser.is_over or not data:
+            self.response = parser.response() if data else parser.response_at_end(self.error)
+            self._is_open = self._is_open and parser.keeps_connection and not self._unsent
+            self._parser, self._unsent = None, memoryview(b"")
+
+    def _write(self) -> None:
+        try:
+            self._unsent = self._unsent[self._socket.send(self._unsent) :]
+        except BlockingIOError:
+            pass
+        except OSError:
+            # The server may have sent its reason before it closed the connection.
+            self._is_open = False
+            self._unsent = memoryview(b"")
+
+    def _receive(self) -> bytes:
+        """Return the next bytes, which are empty at the end. Raises BlockingIOError if there are none yet."""
+        data = self._socket.recv(_READ_BYTES)
+        if self._tls is None or not data:
+            return data
+        data = self._tls.decrypt(data)
+        if reply := self._tls.take_output():
+            # A proxy may renegotiate, or ask for a certificate, before it responds.
+            self._unsent = memoryview(bytes(self._unsent) + reply)
+            self._write()
+        if self._tls.has_ended:
+            self._is_open = False
+            # The server may wait for this side to close. Now the next read finds the end.
+            with suppress(OSError):
+                self._socket.shutdown(socket.SHUT_RDWR)
+        elif not data:
+            raise BlockingIOError
+        return data
+
+
+class _Tls:
+    """The client's side of a TLS session."""
+
+    def __init__(self, context: ssl.SSLContext, host: str) -> None:
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
+        self._session = context.wrap_bio(self._incoming, self._outgoing, server_hostname=host)
+        self.has_ended = False
+
+    async def handshake(self, connected: socket.socket) -> None:
+        """Agree on a session. The last message goes out with the first request."""
+        loop = asyncio.get_running_loop()
+        while True:
+            with suppress(ssl.SSLWantReadError):
+                return self._session.do_handshake()
+            await loop.sock_sendall(connected, self._outgoing.read())
+            data = await loop.sock_recv(connected, _READ_BYTES)
+            if not data:
+                raise ConnectionResetError("The server closed the connection during the TLS handshake.")
+            self._incoming.write(data)
+
+    def encrypt(self, data: bytes) -> bytes:
+        self._session.write(data)
+        return self.take_output()
+
+    def take_output(self) -> bytes:
+        return self._outgoing.read()
+
+    def decrypt(self, data: bytes) -> bytes:
+        """Return the content of all records that `data` completes."""
+        self._incoming.write(data)
+        records = []
+        with suppress(ssl.SSLWantReadError):
+            while self._incoming.pending and not self.has_ended:
+                records.append(self._session.read(_READ_BYTES))
+                self.has_ended = not records[-1]
+        return b"".join(records)
 
 
 class ResponseParser:
