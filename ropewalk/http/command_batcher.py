@@ -17,6 +17,7 @@ from ropewalk.core.callers import Caller
 from ropewalk.core.logged_callers import attributed
 from ropewalk.core.machine import NO_ID, Request
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
+from ropewalk.net.request_batcher import Batcher
 from ropewalk.runtime.service.handles import Answers, ServiceHandle
 
 R = TypeVar("R")
@@ -45,25 +46,16 @@ class CommandBatcher(Generic[R]):
         self._service = service
         self._partition = partition
         self._read = read
-        self._tasks = tasks
         self._deadline_s = deadline_s
-        self._call_max = call_max
         self._retries_max = retries_max
         self._loop = asyncio.get_running_loop()
-        self._asked: list[tuple[Request, Callable[[R | CommandFailure], None]]] = []
+        self._batcher = Batcher(self._submit, start=tasks.create_task, size_max=call_max)
 
     def ask(
         self, command: bytes, answered: Callable[[R | CommandFailure], None], caller: Caller | None = None
     ) -> None:
         """Queue a command. `answered` is called once, with the reply as decoded by `read`, or with an error."""
-        if not self._asked:
-            self._loop.call_soon(self._send)
-        self._asked.append((attributed(Request(NO_ID, command), caller), answered))
-
-    def _send(self) -> None:
-        asked, self._asked = self._asked, []
-        for start in range(0, len(asked), self._call_max):
-            self._tasks.create_task(self._submit(asked[start : start + self._call_max]))
+        self._batcher.add((attributed(Request(NO_ID, command), caller), answered))
 
     async def _submit(self, asked: list[tuple[Request, Callable[[R | CommandFailure], None]]]) -> None:
         requests = [request for request, _ in asked]

@@ -14,13 +14,15 @@ Checked by: tests/http/test_request_coalescing.py
 
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Iterable, Sequence
-from itertools import accumulate
+from functools import partial
 from typing import Any, Final, Generic, TypeVar
+from weakref import WeakValueDictionary
 
 import msgspec
 
 from ropewalk.errors import OutcomeUnknown, Rejected
 from ropewalk.host.tasks import Tasks
+from ropewalk.net.request_batcher import Batcher
 
 A = TypeVar("A")
 B = TypeVar("B")
@@ -53,7 +55,8 @@ class RequestCoalescer:
     """Coalesces the requests of one client."""
 
     def __init__(self) -> None:
-        self._groups: dict[Hashable, _Group[Any, Any]] = {}
+        self._batchers: WeakValueDictionary[Hashable, Batcher[_Waiting[Any, Any]]] = WeakValueDictionary()
+        """A batcher lives as long as its tasks do, so the kinds that are no longer in use leave nothing behind."""
         self._unanswered: set[asyncio.Future[Any]] = set()
         self._tasks: Tasks | None = None
 
@@ -66,10 +69,17 @@ class RequestCoalescer:
         if self._tasks is None:
             # Entered by hand, since it ends with `close`. Its tasks raise nothing.
             self._tasks = await Tasks().__aenter__()
-        group: _Group[B, A] | None = self._groups.get(kind)
-        if group is None:
-            group = self._groups[kind] = _Group(joins, send, self._tasks, ended=lambda: self._groups.pop(kind, None))
-        answer = group.ask(body, deadline_s=deadline_s)
+        batcher = self._batchers.get(kind)
+        if batcher is None:
+            batcher = self._batchers[kind] = Batcher(
+                partial(_send_together, joins, send, self._tasks),
+                start=self._tasks.create_task,
+                size_max=joins.rows_max,
+                gather_s=GATHER_S,
+            )
+        loop, count = asyncio.get_running_loop(), joins.count(body)
+        answer: asyncio.Future[A] = loop.create_future()
+        batcher.add(_Waiting(body, count, loop.time() + deadline_s, answer), count)
         self._unanswered.add(answer)
         answer.add_done_callback(self._unanswered.discard)
         return await answer
@@ -77,7 +87,7 @@ class RequestCoalescer:
     async def close(self) -> None:
         """Cancel all requests in flight or queued. Callers that are still waiting get OutcomeUnknown."""
         _fail(self._unanswered, OutcomeUnknown("The client was closed before the answer came."))
-        self._groups.clear()
+        self._batchers.clear()
         if self._tasks is not None:
             tasks, self._tasks = self._tasks, None
             for task in tasks.running:
@@ -94,74 +104,31 @@ class _Waiting(msgspec.Struct, Generic[B, A]):
     answer: "asyncio.Future[A]"
 
 
-class _Group(Generic[B, A]):
-    """The queue of coalescable requests of one kind. `ended` is called when none is queued or in flight."""
-
-    def __init__(
-        self, joins: CoalescingRule[B, A], send: Send[B, A], tasks: Tasks, *, ended: Callable[[], object]
-    ) -> None:
-        self._joins = joins
-        self._send = send
-        self._tasks = tasks
-        self._ended = ended
-        self._loop = asyncio.get_running_loop()
-        self._waiting: list[_Waiting[B, A]] = []
-        self._under_way = 0
-        self._next: asyncio.TimerHandle | None = None
-        """The timer that will send the queued requests."""
-
-    def ask(self, body: B, *, deadline_s: float) -> "asyncio.Future[A]":
-        """Queue a request, and return a future for its response."""
-        answer: asyncio.Future[A] = self._loop.create_future()
-        until_s = self._loop.time() + deadline_s
-        self._waiting.append(_Waiting(body, self._joins.count(body), until_s, answer))
-        if self._next is None:
-            self._next = self._loop.call_later(GATHER_S if self._under_way else 0.0, self._send_waiting)
-        return answer
-
-    def _send_waiting(self) -> None:
-        """Send the queued calls in as few requests as possible."""
-        if self._next is not None:
-            self._next.cancel()
-            self._next = None
-        waiting, self._waiting = [each for each in self._waiting if not each.answer.done()], []
-        while waiting:
-            ends = accumulate([each.count for each in waiting])
-            fitting = max(1, sum([end <= self._joins.rows_max for end in ends]))
-            self._begin(waiting[:fitting])
-            waiting = waiting[fitting:]
-        if not self._under_way:
-            self._ended()
-
-    def _begin(self, together: Sequence[_Waiting[B, A]]) -> None:
-        self._under_way += 1
-        self._tasks.create_task(self._ask(together))
-
-    async def _ask(self, together: Sequence[_Waiting[B, A]]) -> None:
-        """Send a group of calls as one request, and give each call its part of the response."""
-        try:
-            for each, answer in zip(together, await self._answers(together), strict=True):
-                if not each.answer.done():
-                    each.answer.set_result(answer)
-        except Exception as error:  # noqa: BLE001 - what a request raises is the answer to those who are in it
-            if isinstance(error, Rejected) and len(together) > 1:
-                # Nothing happened, and perhaps only one of them is to blame.
-                half = len(together) // 2
-                self._begin(together[:half])
-                self._begin(together[half:])
-            else:
-                _fail([each.answer for each in together], error)
-        finally:
-            self._under_way -= 1
-            # Those who were just answered may ask again at once, and then go along.
-            self._loop.call_soon(self._send_waiting)
-
-    async def _answers(self, together: Sequence[_Waiting[B, A]]) -> Sequence[A]:
-        left_s = min([each.until_s for each in together]) - self._loop.time()
-        if len(together) == 1:
-            return [await self._send(together[0].body, left_s)]
-        answer = await self._send(self._joins.join([each.body for each in together]), left_s)
-        return self._joins.split(answer, [each.count for each in together])
+async def _send_together(
+    joins: CoalescingRule[B, A], send: Send[B, A], tasks: Tasks, batch: Sequence[_Waiting[B, A]]
+) -> None:
+    """Send calls as one request, and give each call its part of the response."""
+    batch = [each for each in batch if not each.answer.done()]
+    if not batch:
+        return
+    left_s = min([each.until_s for each in batch]) - asyncio.get_running_loop().time()
+    try:
+        if len(batch) == 1:
+            answers: Sequence[A] = [await send(batch[0].body, left_s)]
+        else:
+            joined = await send(joins.join([each.body for each in batch]), left_s)
+            answers = joins.split(joined, [each.count for each in batch])
+        for each, answer in zip(batch, answers, strict=True):
+            if not each.answer.done():
+                each.answer.set_result(answer)
+    except Exception as error:  # noqa: BLE001 - it is the answer to all calls in the request
+        if isinstance(error, Rejected) and len(batch) > 1:
+            # Nothing happened, and perhaps only one of them is to blame.
+            half = len(batch) // 2
+            tasks.create_task(_send_together(joins, send, tasks, batch[:half]))
+            tasks.create_task(_send_together(joins, send, tasks, batch[half:]))
+        else:
+            _fail([each.answer for each in batch], error)
 
 
 def _fail(answers: Iterable["asyncio.Future[Any]"], error: Exception) -> None:

@@ -2,14 +2,14 @@
 
 Promise:    when `add_fixes` returns, all fixes are durable. If it raises, some may be; resending all of them is
             always safe.
-Checked by: tests/systems/logistics/tracks/test_routes.py
+Checked by: tests/systems/logistics/tracks/test_routes.py, test_group_commit.py
 """
 
 import struct
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from typing import Final
-from weakref import WeakKeyDictionary
+from weakref import WeakValueDictionary
 
 import msgspec
 import numpy as np
@@ -18,9 +18,8 @@ from opentelemetry.trace import INVALID_SPAN, get_current_span
 
 from ropewalk.core import COMMAND_BYTES_MAX, DEADLINE_DEFAULT_S, NO_ID, Request, decode_value, encode_message
 from ropewalk.errors import invariant
-from ropewalk.net import DEFAULT_PRIORITY, Priority
+from ropewalk.net import DEFAULT_PRIORITY, Priority, RequestBatcher
 from ropewalk.runtime import PartitionHandle, ServiceHandle, ask_each
-from ropewalk.systems.logistics.tracks.group_commit import Together
 from ropewalk.systems.logistics.tracks.limits import FIX_BYTES, FIXES_MAX
 from ropewalk.systems.logistics.tracks.messages import (
     REPORTED,
@@ -41,7 +40,8 @@ _NAMES_BYTES_MAX: Final = COMMAND_BYTES_MAX - FIXES_MAX * FIX_BYTES - 65_536
 
 _SUBMITTED_AT_ONCE: Final = 100
 
-_TOGETHER: Final[WeakKeyDictionary[PartitionHandle, Together]] = WeakKeyDictionary()
+_BATCHERS: Final[WeakValueDictionary[PartitionHandle, RequestBatcher]] = WeakValueDictionary()
+"""The single fixes that are queued or being written. A batcher lives only as long as its tasks do."""
 
 invariant(_ONE.size == REPORTED.itemsize, "one fix is packed as many are")
 
@@ -76,8 +76,7 @@ async def add_fixes(
             if is_traced or (deadline_s, priority) != (DEADLINE_DEFAULT_S, DEFAULT_PRIORITY):
                 # A record knows the trace, the deadline and the priority of each call, not of each command.
                 return _sum(await add(partition, [command]))
-            home = tracks.partitions[partition]
-            added: Added = decode_value(await _TOGETHER.setdefault(home, Together()).submit(home, command), Added)
+            added: Added = decode_value(await _batcher_of(tracks.partitions[partition]).add(command), Added)
             return added
         doubts = list(dict.fromkeys(map(_doubt_of, fixes)))
         if len(doubts) > 1:
@@ -93,6 +92,19 @@ async def add_fixes(
     homes = np.array([tracks.partition_of(each) for each in devices], int)[order]
     done = await ask_each(tracks.partitions, lambda number: add(number, commands(order[homes == number])))
     return _sum([each for some in done for each in some])
+
+
+def _batcher_of(partition: PartitionHandle) -> RequestBatcher:
+    """Return a partition's group commit, since a record costs nearly as much for one fix as for fifty."""
+    batcher = _BATCHERS.get(partition)
+    if batcher is None:
+        batcher = _BATCHERS[partition] = RequestBatcher(partial(_write, partition), gather_s=DEADLINE_DEFAULT_S)
+    return batcher
+
+
+async def _write(partition: PartitionHandle, commands: Sequence[bytes]) -> list[bytes]:
+    answers = await partition.submit([Request(NO_ID, command) for command in commands])
+    return [reply or b"" for reply in answers.replies]
 
 
 async def discard_fixes(
