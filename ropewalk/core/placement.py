@@ -62,8 +62,6 @@ class RosterEntry(msgspec.Struct, frozen=True):
     replicas: int = REPLICAS
     is_emptied: bool = False
     heartbeat: int = 0
-    reads_pipelined_logs: bool = False
-    """A leader of release 0.9.0 keeps several records in flight only if all nodes report this."""
 
 
 Roster = Mapping[str, RosterEntry]

@@ -44,8 +44,7 @@ class EmbeddedBackend:
     """A `functions.Backend` for a node on the running event loop.
 
     `routes` is the node's ASGI application, which `is_guarded` if it checks credentials. `identify` then returns
-    the caller of a request to `App.router`, or None if the access folder is not strict. `probe` answers
-    `is_ready` for a node that may be in another worker.
+    the caller of a request to `App.router`. `probe` answers `is_ready` for a node that may be in another worker.
     """
 
     def __init__(

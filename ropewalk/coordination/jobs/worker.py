@@ -647,13 +647,10 @@ def error_text(error: BaseException, *, has_frames: bool = True, roots: tuple[st
 
 def _substitute(result: AttemptResult, error: Rejected) -> AttemptResult:
     """Return the report to send in place of one that the queue has rejected. Raise the error if this was that."""
-    if result.receipts:
-        # A node of release 0.9.0 refuses this field.
-        return msgspec.structs.replace(result, receipts=b"")
     mistake = UnstorableResult(f"The job ran, but the queue can't take its result: {error}")
     outcome = AttemptOutcome.REJECTED if result.outcome is AttemptOutcome.DONE else result.outcome
     text = error_text(mistake, has_frames=False)
-    substitute = msgspec.structs.replace(result, outcome=outcome, result=b"", error=text, stamp=b"")
+    substitute = msgspec.structs.replace(result, outcome=outcome, result=b"", error=text, stamp=b"", receipts=b"")
     if substitute == result:
         raise error
     LOG.warning("The report of attempt %d of the job %s is replaced. %s", result.attempt, result.id, text)

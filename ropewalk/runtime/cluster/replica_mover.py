@@ -314,7 +314,6 @@ class ReplicaMover:
             self._copies,
             self.is_emptied,
             0 if stored is None else stored.heartbeat,
-            reads_pipelined_logs=True,
         )
         if self._rpc.name != self._rpc.node_name:
             # Only a node's first worker writes its entry, so that two that disagree don't overwrite each other.

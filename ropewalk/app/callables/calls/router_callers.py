@@ -19,11 +19,11 @@ from ropewalk.http.problems import Problem
 from ropewalk.net.unix_sockets import FrameStream
 from ropewalk.runtime.service.guard import Guard
 
-Identify = Callable[[Scope, bool], Awaitable[Caller | None]]
+Identify = Callable[[Scope, bool], Awaitable[Caller]]
 """A function that returns a request's caller, given whether its route is public."""
 
 
-async def ask_leader(stream: FrameStream, scope: Scope, is_public: bool) -> Caller | None:
+async def ask_leader(stream: FrameStream, scope: Scope, is_public: bool) -> Caller:
     """Have the other end of a new connection identify a request's caller, and close the connection."""
     try:
         await send_scope(stream, scope)
@@ -36,8 +36,7 @@ async def ask_leader(stream: FrameStream, scope: Scope, is_public: bool) -> Call
     if refusal is not None:
         status, name, detail, more, headers = refusal
         raise Problem(HTTPStatus(status), name, detail, more=more, headers=headers)
-    # A leader of 0.9.0 sends None if its access folder is not strict.
-    return None if caller is None else msgspec.convert(caller, Caller)
+    return msgspec.convert(caller, Caller)
 
 
 async def answer_worker(guard: Guard, stream: FrameStream) -> None:

@@ -3,8 +3,7 @@
     ="admit:Z0FB…" ⏎        the command's name, and its whole reply after each encoding of its result, in Base64
     !{"$sealed": …}" ⏎      any kind of reply of a command that has used a secret: see `calls.secret_copies`
 
-A reply is public JSON, which serializers may have reshaped, so it is encoded as a whole. Release 0.9.0 takes the
-end for an unknown mark of `calls.contracts`, and answers a retry with `result_outdated`.
+A reply is public JSON, which serializers may have reshaped, so it is encoded as a whole.
 
 Promise:    this form is stored, and no caller gets it.
 Checked by: tests/app/test_stored_values.py

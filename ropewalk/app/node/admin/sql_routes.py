@@ -17,9 +17,9 @@ from ropewalk.app.errors import Refuse
 from ropewalk.app.node.serving.routes import problem_of
 from ropewalk.app.state_machine.outside_statements import StatementQuery
 from ropewalk.core.machine import NO_ID
-from ropewalk.errors import Failed, Rejected
+from ropewalk.errors import Failed
 from ropewalk.http.disconnect import unless_disconnected
-from ropewalk.http.problems import bad_request, no_such_path
+from ropewalk.http.problems import bad_request
 from ropewalk.http.requests import body_of, deadline_s_of
 from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.service.operations import JSON, Operation
@@ -59,8 +59,6 @@ def sql_operation(code: Registry) -> Operation:
             reply, _ = await send(node, query, call, Options(), request_id=NO_ID, deadline_s=deadline_s)
         except Failed as error:
             raise problem_of(Refuse("internal_error", str(error), 422)) from None
-        except Rejected as error:
-            raise no_such_path("/sql", "The leader runs release 0.9.0, which answers no SQL.") from error
         try:
             return value_in(reply)
         except Refuse as refusal:

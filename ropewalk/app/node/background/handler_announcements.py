@@ -5,7 +5,7 @@ it. Their leaders enqueue its events, which stay parked until code with that han
 Kafka topic's new kinds.
 
 Promise:    the keys of these marks are stored.
-Not given:  that for a leader of release 0.9.0, or if no leader answers at the start.
+Not given:  that if no leader answers at the start.
 Checked by: tests/app/test_announced_handlers.py, tests/events/kafka/test_announced_kinds.py
 """
 

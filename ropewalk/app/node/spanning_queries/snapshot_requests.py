@@ -6,7 +6,6 @@ Checked by: tests/app/state_machine/spanning_commands/test_queries.py
 import asyncio
 import os
 from bisect import bisect_left
-from contextlib import suppress
 from itertools import islice
 from typing import Any, Final, Protocol, TypeVar, cast
 
@@ -143,10 +142,8 @@ class RemoteStore:
         return groups
 
     def changes(self, prefix: bytes, cursor: Cursor | None) -> Changes:
-        """Return the changes of a table. A node of release 0.9.0 knows none."""
-        with suppress(NotAccepted):
-            return self._fetch(CHANGES, (self._position, prefix, cursor))
-        return Changes()
+        """Return the changes of a table."""
+        return self._fetch(CHANGES, (self._position, prefix, cursor))
 
     def preload(self, keys: list[bytes]) -> None:
         """Fetch the values of some keys at once, as far as one message holds them."""

@@ -76,7 +76,6 @@ from ropewalk.systems.payments.iso20022.xml_parser import parse
 from ropewalk.systems.payments.routes.instant_answers import take_answer
 from ropewalk.systems.payments.routes.instant_rejections import rejection_of
 from ropewalk.systems.payments.routes.instant_routing import INSTANT, do, locate, look, status_of
-from ropewalk.systems.payments.routes.older_leaders import advising_upgrade
 from ropewalk.systems.payments.routes.ownership import BY_HANDLER, BY_ROUTING, bank_of, check_message_senders
 from ropewalk.systems.payments.routes.requests import ACCOUNT, ROUTING, number, signed_reader
 from ropewalk.systems.payments.routes.statements import XML, accepted
@@ -355,8 +354,7 @@ async def _payments(service: ServiceHandle, body: _ListPayments, terms: CallOpti
 
 async def _set_policy(service: ServiceHandle, body: AccountPolicy, terms: CallOptions) -> Reply:
     command = ask_for.SetPolicy(body.routing, body.number, body.arrivals, body.recalls, body.who, body.why)
-    with advising_upgrade():
-        return await INSTANT.submit(service, command, terms, partition=service.partition_of(command.routing))
+    return await INSTANT.submit(service, command, terms, partition=service.partition_of(command.routing))
 
 
 async def _waiting(service: ServiceHandle, query: ask_for.ListWaiting, terms: CallOptions) -> Reply:

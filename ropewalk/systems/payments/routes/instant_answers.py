@@ -33,7 +33,6 @@ from ropewalk.systems.payments.iso20022.faults import Fault
 from ropewalk.systems.payments.iso20022.layouts import BY_VIEW
 from ropewalk.systems.payments.iso20022.model import NO_AGENT, Header, Resolution, StatusReport
 from ropewalk.systems.payments.routes.instant_routing import do, has_posting_status, locate, look
-from ropewalk.systems.payments.routes.older_leaders import advising_upgrade
 
 _Answer = StatusReport | Resolution
 
@@ -82,8 +81,7 @@ async def _submit(
     who = author if caller is None else caller.name
     command = _command_of(answer, who or "the creditor's bank", is_follow_up=is_follow_up)
     addressee = answer.instructed if isinstance(answer, StatusReport) else answer.assignee
-    with advising_upgrade():
-        return await do(service, http, command, author=author, addressee=addressee.routing)
+    return await do(service, http, command, author=author, addressee=addressee.routing)
 
 
 def _code_of(answer: _Answer) -> str:

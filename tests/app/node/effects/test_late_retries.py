@@ -3,18 +3,14 @@
 from dataclasses import dataclass
 from datetime import timedelta
 from decimal import Decimal
-from http import HTTPStatus
 from types import SimpleNamespace
 
 import pytest
 
 from ropewalk import App, Flow, Refuse, this_step
-from ropewalk.coordination.jobs.messages import CancelJobs, Poll, RetryJobs
+from ropewalk.coordination.jobs.messages import CancelJobs, RetryJobs
 from ropewalk.coordination.workflows.state import State, What
-from ropewalk.http.clients.client import ServiceClient
-from ropewalk.http.problems import Problem
-from ropewalk.testing.virtual_time import run_virtual
-from tests.app.node.effects.journals import operate, settle, view, virtual_node
+from tests.app.node.effects.journals import operate, settle, view
 
 
 @dataclass
@@ -119,28 +115,3 @@ def test_an_enqueue_behind_a_dead_letter_runs_unless_a_command_cancels_it(action
             test._worker.submit(action([id_], "ada"))
         settle(test)
         assert test.rows(b.wallets) == [Wallet("ada", euros)]
-
-
-def test_a_node_of_0_9_gets_a_failure_without_its_receipts(monkeypatch):
-    b, ask, errors = bonuses(), ServiceClient.ask, []
-
-    @b.app.job
-    async def pay() -> None:
-        await b.credit.using(key=this_step().key).call(50)
-        if not errors:
-            raise OSError("no mail")
-
-    async def ask_release_0_9(client, endpoint, body, **options):
-        results = body.results if isinstance(body, Poll) else ()
-        if any(each.receipts for each in results):
-            raise Problem(HTTPStatus.UNPROCESSABLE_ENTITY, "invalid_body", "Unknown field: receipts")
-        errors.extend(each.error.partition("\n")[0] for each in results if each.error)
-        return await ask(client, endpoint, body, **options)
-
-    async def main():
-        async with virtual_node(b.app):
-            await pay.call()
-            return await b.credit.call(0)
-
-    monkeypatch.setattr(ServiceClient, "ask", ask_release_0_9)
-    assert (run_virtual(main()), errors) == (50, ["OSError: no mail"])

@@ -10,8 +10,6 @@ from msgspec.structs import replace
 
 from ropewalk import open_engine, open_node
 from ropewalk.http.application import Edge
-from ropewalk.systems.payments.codec import Coding
-from ropewalk.systems.payments.instant import messages
 from ropewalk.systems.payments.iso20022 import samples
 from ropewalk.systems.payments.iso20022.model import NO_AGENT, Agent, Envelope, Original, Party, Reason
 from ropewalk.systems.payments.iso20022.money import Amount
@@ -379,18 +377,3 @@ def test_only_a_valid_answer_of_the_creditors_bank_decides(tmp_path, shards: int
             assert (await net.ok(HARBOR, "GET", PAYMENT))["history"][-1]["who"] == f"key:b{MEADOW}"
 
     asyncio.run(main())
-
-
-def test_a_leader_that_would_ignore_a_named_return_refuses_the_answer(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def main() -> None:
-        async with members() as banks:
-            for each in (PAY, ACCEPT, RECALL):
-                await banks.send(each)
-            older = Coding(messages.INSTANT, messages.Take | messages.AgreeToRecall, name="a command")
-            monkeypatch.setattr(messages, "decode_command", older.decode)
-            answer = replace(read(GIVE_BACK).message, amount=cents(1), return_id="NAMED")
-            response = await banks.http.post("/instant/messages", content=write(Envelope(answer)))
-            assert "upgrade all nodes" in response.json()["detail"]
-            assert await banks.waiting() == [0, 1]
-
-    run_virtual(main())
