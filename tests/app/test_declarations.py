@@ -14,13 +14,6 @@ def asks_for(word):
     return pytest.raises(AppUsageError, match=rf"test_declarations\.py, line \d+: .*{word}")
 
 
-@pytest.mark.parametrize("edition", [None, 2026, 2028, "2027", 2027.0, True, 0])
-def test_only_the_edition_2027_is_accepted(edition):
-    assert App("shop", edition=2027).code.release == App("shop").code.release
-    with asks_for("Leave the option out"):
-        App("shop", edition=edition)
-
-
 async def nothing(flow: Flow) -> None: ...
 
 

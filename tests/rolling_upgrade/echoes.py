@@ -14,7 +14,7 @@ URLS = json.loads(os.environ.get("SOURCE_URLS", '{"hub": "http://hub", "old": "h
 COLLECTORS = 4
 SIGNALS_A_RUN = 5
 
-hub, outpost = App("hub"), App(os.environ.get("PROCESS_NAME", "outpost"), edition=2027)
+hub, outpost = App("hub"), App(os.environ.get("PROCESS_NAME", "outpost"))
 
 
 @dataclass

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 from ropewalk import App
 
-app, audit = App("wallets"), App("audit", edition=2027)
+app, audit = App("wallets"), App("audit")
 
 
 @dataclass

@@ -5,7 +5,7 @@
         Example: `@app.job(tries=5)`
         - A job that refuses is not retried.       the exceptions
     needs: Names a permission. See `App.command`.  that function's entry has the rules, and the heading
-    strict: Has no effect.                         no heading either
+    partition_by: Has no effect.                   no heading either
 
 A written page gets a function's options between the lines `<!-- options App.job -->` and `<!-- end -->`.
 
