@@ -68,7 +68,7 @@ async def keep_running(
     node; the default makes it exit with this process.
     """
     while not stopped.is_set():
-        process = await _spawn(command, log, enter=enter)
+        process = await spawn(command, log, enter=enter)
         node.pid = process.pid
         said_ready = process.stdout is not None and await process.stdout.readline()
         if not said_ready and not ready.is_set() and not stopped.is_set():
@@ -82,7 +82,7 @@ async def keep_running(
         ready.set()
         async with asyncio.TaskGroup() as tasks:
             stopping = tasks.create_task(_stop_when(stopped, process))
-            copying = tasks.create_task(_copy_output(process, log))
+            copying = tasks.create_task(copy_output(process, log))
             await process.wait()
             stopping.cancel()
             copying.cancel()
@@ -103,7 +103,7 @@ async def run_once(
     If the block ends with an error, the process is killed unless it exits within `abort_s`.
     """
     log.write_bytes(b"")
-    process = await _spawn([*ROPEWALK, *words, "--json"], log, environment=environment)
+    process = await spawn([*ROPEWALK, *words, "--json"], log, environment=environment)
     try:
         line = await process.stdout.readline() if process.stdout else b""
         if not line:
@@ -121,25 +121,40 @@ def last_words(log: Path) -> str:
     return error if found else said[-_LOG_SHOWN:] or f"see {log}"
 
 
-async def _spawn(
-    command: Sequence[str], log: Path, *, environment: Mapping[str, str] = {}, enter: Callable[[], None] | None = None
+async def spawn(
+    command: Sequence[str],
+    log: Path,
+    *,
+    environment: Mapping[str, str] = {},
+    enter: Callable[[], None] | None = None,
+    pipes_errors: bool = False,
 ) -> asyncio.subprocess.Process:
+    """Start a process with a pipe for its output. Its errors go to the log, or with `pipes_errors` to the pipe."""
     with log.open("ab") as errors:
         return await asyncio.create_subprocess_exec(
             *command,
             env={**os.environ, **environment},
             stdout=subprocess.PIPE,
-            stderr=errors,
+            stderr=subprocess.STDOUT if pipes_errors else errors,
             start_new_session=True,
             preexec_fn=enter or end_with_parent(),
         )
 
 
-async def _copy_output(process: asyncio.subprocess.Process, log: Path) -> None:
-    """Append what a node prints to its log. Once the pipe is full, a job's `print` would block the node."""
+async def copy_output(process: asyncio.subprocess.Process, log: Path, *, until: bytes = b"") -> bool:
+    """Append what a process prints to its log, until it ends, or has printed `until`. Return True for the latter.
+
+    Once the pipe is full, a job's `print` would block a node.
+    """
+    recent = b""
     while process.stdout is not None and (output := await process.stdout.read(2**16)):
         with suppress(OSError), log.open("ab") as file:
             file.write(output)
+        if until:
+            recent = recent[-len(until) :] + output
+            if until in recent:
+                return True
+    return False
 
 
 async def _stop_when(stopped: asyncio.Event, process: asyncio.subprocess.Process) -> None:

@@ -5,22 +5,17 @@ Checked by: tests/cli/test_live_demo.py
 """
 
 import asyncio
-import os
-import subprocess
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
-from ropewalk.cli.launch.supervisor import last_words
+from ropewalk.cli.launch.supervisor import copy_output, last_words, spawn
 from ropewalk.console.demo_charts import Meter
 from ropewalk.console.demo_diagram import Box, NodeState
 from ropewalk.errors import NotAccepted
-from ropewalk.host.system import end_with_parent
 from ropewalk.host.tasks import open_tasks
 from ropewalk.net.security.local_key import forget_key
-
-_READ_BYTES: Final = 2**16
 
 
 class NodeProgram(NamedTuple):
@@ -68,8 +63,12 @@ class DemoNode:
             try:
                 async with open_tasks() as tasks:
                     for program in self.programs:
+                        process = await spawn(
+                            program.command(), self._log, environment=program.environment, pipes_errors=True
+                        )
+                        self._processes.append(process)
                         ready = asyncio.Event()
-                        tasks.create_task(self._watch(await self._spawn(program), program.ready_text, ready))
+                        tasks.create_task(self._watch(process, program.ready_text, ready))
                         await ready.wait()
                         if program.wait_ready is not None:
                             await program.wait_ready()
@@ -82,28 +81,11 @@ class DemoNode:
                 while self._processes:
                     await self._processes.pop().communicate()
 
-    async def _spawn(self, program: NodeProgram) -> asyncio.subprocess.Process:
-        process = await asyncio.create_subprocess_exec(
-            *program.command(),
-            env={**os.environ, **program.environment},
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            start_new_session=True,
-            preexec_fn=end_with_parent(),
-        )
-        self._processes.append(process)
-        return process
-
     async def _watch(self, process: asyncio.subprocess.Process, ready_text: bytes, ready: asyncio.Event) -> None:
         """Copy a process's output to the log, and raise NotAccepted at its end."""
-        recent = b""
-        while process.stdout is not None and (output := await process.stdout.read(_READ_BYTES)):
-            with suppress(OSError), self._log.open("ab") as log:
-                log.write(output)
-            recent = recent[-len(ready_text) :] + output
-            if ready_text in recent:
-                ready.set()
+        if await copy_output(process, self._log, until=ready_text):
+            ready.set()
+            await copy_output(process, self._log)
         await process.wait()
         if (process.returncode or 0) < 0:
             raise NotAccepted(f"{self.name} was ended by a signal from outside the demonstration.")
