@@ -2,13 +2,13 @@
 
 So an option that is left in the code hides no later loss. The reader's mailbox has two kinds of `positions` marks:
 
-    events:mark:["waiver","sales"]      grows at each start that adds or removes the option, so it is odd while given
-    events:mark:["waived","sales/0"]    the waiver's number when the reader caught up with this log
+    events:mark:["waiver","sales"]      the present `_Period`
+    events:mark:["waived","sales/0"]    the period in which the reader caught up with this log
 
 Checked by: tests/events/test_waivers.py
 """
 
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -22,12 +22,28 @@ _RENEW_IT: Final = (
 )
 
 
+class _Period(NamedTuple):
+    """The consecutive starts that all have the option, or all lack it.
+
+    A mark is one number that can only grow. So periods alternate, beginning with 0 for one without the option.
+    """
+
+    number: int
+
+    @property
+    def has_option(self) -> bool:
+        return self.number % 2 == 1
+
+    def next(self) -> "_Period":
+        return _Period(self.number + 1)
+
+
 class Waiver:
     """A reader's permission to skip the lost events of a source. Its methods raise NotAccepted."""
 
     def __init__(self, partition: PartitionHandle, source: str, *, is_given: bool) -> None:
         self._partition, self._source, self._is_given = partition, source, is_given
-        self._number = 0
+        self._period = _Period(0)
         self._spent: set[str] = set()
 
     @property
@@ -37,25 +53,28 @@ class Waiver:
 
     async def begin(self) -> None:
         """Record whether this start has the option. Call this before the other methods."""
-        number = await self._partition.last_accepted(_sender("waiver", self._source))
-        if bool(number % 2) != self._is_given:
-            number += 1
-            await self._store(_sender("waiver", self._source), number)
-        self._number = number
+        period = await self._stored(_sender("waiver", self._source))
+        if period.has_option != self._is_given:
+            period = period.next()
+            await self._store(_sender("waiver", self._source), period)
+        self._period = period
 
     async def covers(self, log: str) -> bool:
         """Return True if a log's lost events may be skipped."""
-        return self._is_given and await self._partition.last_accepted(_sender("waived", log)) < self._number
+        return self._is_given and await self._stored(_sender("waived", log)) < self._period
 
     async def note_caught_up(self, log: str) -> None:
         """End the waiver for a log."""
         if self._is_given and log not in self._spent:
             if await self.covers(log):
-                await self._store(_sender("waived", log), self._number)
+                await self._store(_sender("waived", log), self._period)
             self._spent.add(log)
 
-    async def _store(self, sender: str, number: int) -> None:
-        await self._partition.deliver(Delivery(sender, self._partition.log_name, 1, (), through=number))
+    async def _stored(self, sender: str) -> _Period:
+        return _Period(await self._partition.last_accepted(sender))
+
+    async def _store(self, sender: str, period: _Period) -> None:
+        await self._partition.deliver(Delivery(sender, self._partition.log_name, 1, (), through=period.number))
 
 
 def _sender(kind: str, name: str) -> str:

@@ -31,6 +31,7 @@ from ropewalk.coordination.workflows.run_entries import UNKNOWN, run_in, with_en
 from ropewalk.coordination.workflows.state import (
     JSON,
     LATER_ATTEMPT,
+    DiscardMark,
     Entry,
     QueuedRun,
     State,
@@ -186,7 +187,7 @@ def _discarded(entry: Entry, times: int, command: Rerun) -> Entry:
     has_reason = entry.why and entry.what in _ATTEMPT_ENDS
     why = f"{entry.what}: {entry.why}"[:WORDS_CHARS_MAX] if has_reason else entry.what.value
     is_shown = entry.what in (What.DONE, What.COMPLETED) and len(entry.value) <= SMALL_BYTES_MAX
-    value, digest = entry.value if is_shown else b"", times.to_bytes(4) if times else b""
+    value, digest = entry.value if is_shown else b"", DiscardMark(times).as_digest()
     return Entry(entry.number, What.DISCARDED, entry.step, entry.time_ns, value, digest, why, command.who)
 
 

@@ -112,7 +112,7 @@ class Entry(msgspec.Struct, frozen=True, tag="entry", gc=False):
     `who` is an operator, or the id of a step's job or child. `before` is the key of the previous entry.
 
     The `digest` of a queued signal has its `missed_waits`, and that of its receipt the signal's `number`. For that of
-    a discarded entry, see `times_discarded`, and for that of a STUCK entry, `step_changes`.
+    a discarded entry, see `DiscardMark`, and for that of a STUCK entry, `step_changes`.
     """
 
     number: int
@@ -141,6 +141,24 @@ class Entry(msgspec.Struct, frozen=True, tag="entry", gc=False):
     def value_stamp(self) -> bytes:
         """The stamp, unless it names only a release."""
         return self.stamp if self.stamp and len(self.stamp) > RELEASE_BYTES else b""
+
+
+class DiscardMark(msgspec.Struct, frozen=True):
+    """How many `times` a step had been discarded by then. Only the first of its discarded entries has a count.
+
+    It is stored as that entry's `digest`, for which a discarded entry has no other use.
+    """
+
+    times: int
+
+    @classmethod
+    def from_digest(cls, digest: bytes) -> "DiscardMark":
+        """Decode the `digest` of a discarded entry."""
+        return cls(int.from_bytes(digest))
+
+    def as_digest(self) -> bytes:
+        """Return the stored form."""
+        return self.times.to_bytes(4) if self.times else b""
 
 
 class Past(msgspec.Struct, frozen=True, tag="past", gc=False):
@@ -504,7 +522,7 @@ def entry_key(id_: str, slot: str, step: str) -> str:
 
 def times_discarded(entry: Entry) -> int:
     """Return how often a step had been discarded by then, if this is the first of its discarded entries. Else 0."""
-    return int.from_bytes(entry.digest) if entry.what is What.DISCARDED else 0
+    return DiscardMark.from_digest(entry.digest).times if entry.what is What.DISCARDED else 0
 
 
 def slot_of(entry: Entry) -> str:
