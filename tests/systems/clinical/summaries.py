@@ -6,7 +6,7 @@ from pathlib import Path
 
 from click.testing import CliRunner, Result
 
-from ropewalk.systems.clinical.cli.import_export import load
+from ropewalk.systems.clinical.cli.import_command import load
 from ropewalk.systems.clinical.fhir.validation import check
 from tests.systems.clinical.sites import Json, Site
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from ropewalk.systems.clinical.cli.import_export import load
+from ropewalk.systems.clinical.cli.import_command import load
 from ropewalk.systems.clinical.fhir.validation import check
 from tests.attention import ignored_notices
 from tests.events.webhooks.receiver import receiving

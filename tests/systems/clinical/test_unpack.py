@@ -8,7 +8,7 @@ import pytest
 from click.testing import CliRunner
 from fhirclient.models.provenance import Provenance
 
-from ropewalk.systems.clinical.cli.import_export import load
+from ropewalk.systems.clinical.cli.import_command import load
 from ropewalk.systems.clinical.fhir.validation import check
 from tests.systems.clinical.sites import Json, Site, consent, observation, open_site, patient
 from tests.systems.clinical.test_access import open_clinic

@@ -11,7 +11,7 @@ import pytest
 from click.testing import CliRunner
 
 from ropewalk.cli.main import main
-from ropewalk.systems.clinical.cli import import_export
+from ropewalk.systems.clinical.cli import import_uploads
 from tests import patient_httpx as httpx
 from tests.cli.answering import serving
 from tests.cli.running import running
@@ -236,7 +236,7 @@ def test_references_between_entries_and_files_hold_and_wrong_files_are_named(tmp
 )
 def test_a_large_transaction_is_not_divided_if_it_could_replace_another_record(entry: dict[str, Any]) -> None:
     bundle = {"resourceType": "Bundle", "type": "transaction", "entry": [entry | {"resource": PATIENT}]}
-    assert import_export._parts(json.dumps(bundle).encode()) == []
+    assert import_uploads._parts(json.dumps(bundle).encode()) == []
 
 
 class Hospital(BaseHTTPRequestHandler):

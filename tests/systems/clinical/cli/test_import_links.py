@@ -10,7 +10,7 @@ import pytest
 from click.testing import CliRunner
 
 from ropewalk.cli import error_console
-from ropewalk.systems.clinical.cli.import_export import load
+from ropewalk.systems.clinical.cli.import_command import load
 from tests.cli.running import running
 from tests.systems.clinical.cli.test_clinical import asked
 from tests.systems.clinical.sites import Json, patient

@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
-from ropewalk.systems.clinical.cli.import_export import export, load
+from ropewalk.systems.clinical.cli.export import export
+from ropewalk.systems.clinical.cli.import_command import load
 from tests.systems.clinical.sites import Json, Site, document, observation, open_site, patient
 from tests.systems.clinical.test_sites import switched
 from tests.systems.clinical.test_strong import caught_up, linked
