@@ -16,7 +16,7 @@ earlier texts.
 
 Promise:    `apply` sees the writes of all earlier commands, as a restart would read them; each timer fires once, in
             order of due time and then of creation.
-Checked by: tests/core/test_keyed.py, ropewalk.testing.conformance.ports (machine checks)
+Checked by: tests/core/test_keyed.py, ropewalk.testing.machine_checks
 """
 
 import traceback

@@ -7,7 +7,7 @@ arrays), and *keyed*, a pure function over one command at a time (`ropewalk.core
 Promise:    the same batches in the same order give the same replies and the same digest, in any process.
 Not given:  anything about what `apply` does when it raises: the partition stops. A machine may report instead that
             one command raised and changed nothing (`Failure`), as keyed machines do.
-Checked by: ropewalk.testing.conformance.ports (machine checks), tests/core/test_keyed.py
+Checked by: ropewalk.testing.machine_checks, tests/core/test_keyed.py
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence

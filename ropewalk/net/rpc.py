@@ -6,7 +6,7 @@
 
 Promise:    `Unreachable` means that nothing happened, and unless it is `Blocked`, that nobody answers to the name.
 Not given:  that one process answers alone: two may believe that they lead. Their log decides between them.
-Checked by: ropewalk.testing.conformance.ports (checks of shared engines)
+Checked by: tests/storage/test_conformance.py (checks of shared engines)
 """
 
 from collections.abc import Awaitable, Callable, Sequence

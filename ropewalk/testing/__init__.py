@@ -8,7 +8,7 @@ if TYPE_CHECKING:
     from ropewalk.testing.checkers.causality import KEYS, State, Write
     from ropewalk.testing.checkers.history import Acknowledged
     from ropewalk.testing.cluster.sites import SiteProcesses
-    from ropewalk.testing.conformance.ports import check_machine
+    from ropewalk.testing.machine_checks import check_machine
     from ropewalk.testing.simulation.blobs import run_blobs
     from ropewalk.testing.simulation.selection import Simulations
     from ropewalk.testing.simulation.sites import PATIENCE_S, SiteProtocol, run_sites

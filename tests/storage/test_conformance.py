@@ -1,8 +1,6 @@
 """Every engine passes every check."""
 
 import asyncio
-import subprocess
-import sys
 from collections.abc import Callable
 from pathlib import Path
 from random import Random
@@ -18,10 +16,11 @@ from ropewalk.core.partitioning import PartitionId
 from ropewalk.storage.local.memory import MemoryEngine, MemorySegmentStore
 from ropewalk.storage.local.sqlite import SqliteEngine
 from ropewalk.storage.ports.engine import Engine
-from ropewalk.testing.conformance.ports import ENGINE_CHECKS, EngineCheck, OpenEngine, check_batching, check_machine
+from ropewalk.testing.machine_checks import check_batching, check_machine
 from ropewalk.testing.workloads.keyed_bank import Bank
 from ropewalk.testing.workloads.message_bank import ACCOUNTS, PLACES, Branches, Bring, Refund
 from tests.runtime.counter import Add, AddAt, counter
+from tests.storage.conformance.ports import ENGINE_CHECKS, EngineCheck, OpenEngine
 
 
 def memory(_: Path) -> OpenEngine:
@@ -33,23 +32,6 @@ def sqlite(folder: Path) -> OpenEngine:
     return lambda: SqliteEngine(folder)
 
 
-MINE = """
-from ropewalk import open_engine
-
-def sound(number):
-    return open_engine(f"sqlite:data/{number}")
-
-class Broken:
-    def __init__(self, engine):
-        self.open, self.close = self.unwritten, engine.close
-
-    async def unwritten(self, service, partition):
-        raise NotImplementedError("nothing is opened yet")
-
-def broken(number):
-    return Broken(open_engine("memory:"))
-"""
-
 ENGINES: dict[str, Callable[[Path], Callable[[], Engine]]] = {"memory": memory, "sqlite": sqlite}
 
 
@@ -57,25 +39,6 @@ ENGINES: dict[str, Callable[[Path], Callable[[], Engine]]] = {"memory": memory, 
 @pytest.mark.parametrize("engine", ENGINES)
 def test_engine(engine: str, check: EngineCheck, tmp_path: Path) -> None:
     asyncio.run(check(ENGINES[engine](tmp_path)))
-
-
-def proved(folder: Path, function: str) -> "subprocess.CompletedProcess[str]":
-    (folder / "mine.py").write_text(MINE)
-    command = [sys.executable, "-m", "ropewalk.testing", f"mine:{function}"]
-    return subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False, timeout=120)
-
-
-def test_the_suite_runs_against_an_engine_of_ones_own_without_a_test_framework(tmp_path: Path) -> None:
-    ran = proved(tmp_path, "sound")
-    assert ran.returncode == 0, ran.stdout + ran.stderr
-    assert ran.stdout.count("holds ") == len(ENGINE_CHECKS) + 1
-
-
-def test_one_that_is_broken_is_told_what_it_breaks_and_every_check_is_tried(tmp_path: Path) -> None:
-    ran = proved(tmp_path, "broken")
-    assert ran.returncode == 1
-    assert ran.stdout.count("BROKEN  ") == len(ENGINE_CHECKS) + 1
-    assert "NotImplementedError: nothing is opened yet" in ran.stdout
 
 
 def counting(*commands: Add | AddAt) -> list[Request]:

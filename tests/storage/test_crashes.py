@@ -13,10 +13,10 @@ import pytest
 from ropewalk import open_engine, open_node
 from ropewalk.errors import Damaged, NotAccepted
 from ropewalk.storage.local.sqlite import SqliteLog
-from ropewalk.testing.conformance.crashes import check_crashes
-from ropewalk.testing.conformance.ports import payloads
 from tests.runtime.counter import Add
 from tests.runtime.test_node import counters
+from tests.storage.conformance.crashes import check_crashes
+from tests.storage.conformance.ports import payloads
 
 MINE = "from ropewalk import open_engine\ndef mine(number): return open_engine(f'sqlite:data/{number}')\n"
 

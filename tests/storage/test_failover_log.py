@@ -13,9 +13,9 @@ from ropewalk.storage.failover.failover_log import FailoverLog
 from ropewalk.storage.local.memory import MemoryEngine, MemoryLog
 from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.storage.local.sqlite import SqliteEngine
-from ropewalk.testing.conformance.ports import ENGINE_CHECKS, SHARED_CHECKS, EngineCheck, OpenEngine
-from ropewalk.testing.simulation.stream_failover import run_two_streams
+from tests.storage.conformance.ports import ENGINE_CHECKS, SHARED_CHECKS, EngineCheck, OpenEngine
 from tests.storage.relayed import RelayedEngine
+from tests.storage.two_streams import run_two_streams
 
 
 def memory(_: Path) -> OpenEngine:

@@ -24,9 +24,9 @@ from ropewalk.storage.local.files import FileSegmentStore, FileSnapshots
 from ropewalk.storage.local.sqlite import SqliteEngine, SqliteLog
 from ropewalk.storage.ports.engine import Storage
 from ropewalk.storage.ports.snapshots import write_snapshot
-from ropewalk.testing.conformance.ports import payloads
 from tests.runtime.counter import Add, counter
 from tests.runtime.test_node import counters
+from tests.storage.conformance.ports import payloads
 
 
 @contextmanager

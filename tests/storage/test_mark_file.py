@@ -19,8 +19,8 @@ from ropewalk.runtime.replicas.audit import audit
 from ropewalk.storage.local.sqlite import FileMarker, SqliteEngine
 from ropewalk.storage.ports.engine import Storage
 from ropewalk.storage.ports.high_water_mark import Mark
-from ropewalk.testing.conformance.ports import payloads
 from tests.runtime.counter import counter
+from tests.storage.conformance.ports import payloads
 
 RECORDS = 30
 

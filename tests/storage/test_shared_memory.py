@@ -7,7 +7,7 @@ import pytest
 from ropewalk.errors import OutcomeUnknown
 from ropewalk.net.resilience.outcomes import Unreachable
 from ropewalk.storage.local.shared_memory import MemoryRpcTransport, SharedMemory
-from ropewalk.testing.conformance.ports import ENGINE_CHECKS, SHARED_CHECKS, EngineCheck
+from tests.storage.conformance.ports import ENGINE_CHECKS, SHARED_CHECKS, EngineCheck
 
 
 @pytest.mark.parametrize("check", ENGINE_CHECKS, ids=lambda check: check.__name__)

@@ -17,7 +17,7 @@ A partition's values, timers, tombstones and remembered replies each have a stor
 
 Promise:    reads see all earlier writes; a snapshot has exactly the rows of the moment when it was taken.
 Not given:  empty values, which mean "deleted"; removal of obsolete files, which a snapshot may still need.
-Checked by: tests/core/test_ordered_store.py, ropewalk.testing.conformance.ports
+Checked by: tests/core/test_ordered_store.py, tests/storage/test_conformance.py
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence

@@ -6,7 +6,7 @@
 
 A file is hashed when it is first opened, and again when its size or modification time has changed.
 
-Checked by: ropewalk.testing.conformance.blobs; tests/storage/blobs/test_files.py
+Checked by: tests/storage/conformance/blobs.py; tests/storage/blobs/test_files.py
 """
 
 import asyncio

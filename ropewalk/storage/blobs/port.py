@@ -10,7 +10,7 @@ and forwarded before the rest arrives. An empty blob has one empty chunk.
 
 Promise:    a reader returns only bytes that match the address; a blob survives power loss once `put` has returned.
 Not given:  garbage collection: the program that stored a blob must remove it.
-Checked by: ropewalk.testing.conformance.blobs, on every store
+Checked by: tests/storage/conformance/blobs.py, on every store
 """
 
 import enum

@@ -6,7 +6,7 @@ Both logs are read from a cursor (`Course`). Some cursors are cached, so that a 
 ended.
 
 Promise:    that of `ropewalk.storage.ports.log`, if both logs keep it.
-Checked by: tests/storage/test_failover_log.py, ropewalk.testing.conformance.ports over two logs of each engine
+Checked by: tests/storage/test_failover_log.py, tests/storage/test_conformance.py over two logs of each engine
 """
 
 import asyncio

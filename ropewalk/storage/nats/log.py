@@ -8,7 +8,7 @@ followers seldom need to query the stream. A record that one replica lacks is re
 
 Promise:    that of `ropewalk.storage.ports.log.SharedLog`.
 Not given:  that `last` is the true end: a partitioned server responds from its own state for a few seconds.
-Checked by: tests/storage/nats/test_engine.py, ropewalk.testing.conformance.ports
+Checked by: tests/storage/nats/test_engine.py, tests/storage/test_conformance.py
 """
 
 import asyncio

@@ -1,6 +1,6 @@
 """The engine port, which opens a partition's storage at a URL.
 
-Checked by: ropewalk.testing.conformance.ports, on every engine
+Checked by: tests/storage/test_conformance.py, on every engine
 """
 
 import asyncio

@@ -10,7 +10,7 @@ or older than the log's end, which proves nothing and raises no alarm.
 Promise:    `read` returns a mark that was passed to `write`, and the newest one after a process crash; it never
             returns damaged or half-written bytes.
 Not given:  the newest mark after a power loss.
-Checked by: ropewalk.testing.conformance.ports (mark checks), tests/storage/test_mark_file.py
+Checked by: tests/storage/test_conformance.py (mark checks), tests/storage/test_mark_file.py
 """
 
 from typing import Final, Protocol

@@ -10,7 +10,7 @@ Promise:    a position that `append` returned is durable, and its record never c
             appends and the records that it has read.
 Not given:  at most once (an engine may append a payload twice, or late: see `ropewalk.core.chain`); any order between
             logs.
-Checked by: ropewalk.testing.conformance.ports, on every engine
+Checked by: tests/storage/test_conformance.py, on every engine
 """
 
 from collections.abc import Collection, Sequence

@@ -10,7 +10,7 @@ in the machine's history, so a replay after a crash writes the same bytes under 
 Promise:    `get` returns the content of the last `put` under that name; after `sync` it survives a crash. A
             `CheckedSegmentStore` raises Damaged instead of returning a corrupt part.
 Not given:  durability of a put before `sync`: the log still holds the records that led to it.
-Checked by: ropewalk.testing.conformance.ports on every engine; tests/storage/test_segment_store.py
+Checked by: tests/storage/test_conformance.py on every engine; tests/storage/test_segment_store.py
 """
 
 from abc import ABC, abstractmethod

@@ -4,7 +4,7 @@
     read_snapshot  ──► the same, or Damaged: then recovery falls back to the previous snapshot
 
 Promise:    a snapshot is written atomically, whatever interrupts the write.
-Checked by: ropewalk.testing.conformance.ports (snapshot checks), tests/storage/test_snapshots.py
+Checked by: tests/storage/test_conformance.py (snapshot checks), tests/storage/test_snapshots.py
 """
 
 import asyncio

@@ -11,7 +11,7 @@ A record that is sent ahead would wait for that lock. So it is inserted at its e
 predecessor never arrives, the next append fills the gap, and the chain skips the orphan.
 
 Promise:    that of `ropewalk.storage.ports.log.SharedLog`.
-Checked by: tests/storage/postgresql/, ropewalk.testing.conformance.ports
+Checked by: tests/storage/postgresql/, tests/storage/test_conformance.py
 """
 
 import asyncio

@@ -6,7 +6,7 @@ A row is valid while its node's session is alive. If several nodes serve a name,
 first. With `relays`, nodes that can't connect directly call through the database: see `dialer` and `relay`.
 
 Promise:    a node that has ended or hangs counts as running for at most two seconds.
-Checked by: tests/storage/postgresql/, ropewalk.testing.conformance.ports
+Checked by: tests/storage/postgresql/, tests/storage/test_conformance.py
 """
 
 import asyncio

@@ -3,7 +3,7 @@
     SnapshotServer     serves a member's snapshots of one partition, under a name like snapshots/bank/0/host-a
     RemoteSnapshots    its client, a `SnapshotSource`; `copy_snapshot` verifies what arrives
 
-Checked by: tests/storage/test_snapshot_transfer.py, ropewalk.testing.conformance.ports
+Checked by: tests/storage/test_snapshot_transfer.py, tests/storage/test_conformance.py
 """
 
 import asyncio

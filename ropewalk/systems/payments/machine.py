@@ -8,7 +8,7 @@ to also accepts plain transfers. No part or caller may touch what another part m
 
 Pure:       no I/O, clock or randomness.
 Promise:    the promises of each part; no part can be made to break another's.
-Checked by: tests/systems/payments/processing/test_machine.py, ropewalk.testing.conformance.ports (machine checks)
+Checked by: tests/systems/payments/processing/test_machine.py, ropewalk.testing.machine_checks
 """
 
 from collections.abc import Iterator, Mapping

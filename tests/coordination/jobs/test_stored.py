@@ -19,7 +19,7 @@ from ropewalk.core.lsm.ordered_store import OrderedStore, StoreSizes
 from ropewalk.core.machine import NO_ID, Batch, Request
 from ropewalk.storage.local.files import FileSegmentStore
 from ropewalk.storage.ports.segment_store import open_store
-from ropewalk.testing.conformance.ports import check_machine
+from ropewalk.testing.machine_checks import check_machine
 
 S = 10**9
 BEGIN_NS = 1_700_000_000 * S

@@ -14,7 +14,7 @@ from ropewalk.net.rendezvous import Node
 from ropewalk.replication.blobs.replicated_store import ReplicatedBlobStore, open_copies
 from ropewalk.storage.blobs.files import FileBlobs
 from ropewalk.storage.blobs.port import BlobRef
-from ropewalk.testing.conformance.blobs import stream
+from tests.storage.conformance.blobs import stream
 
 PUBLISHER = Node("publisher")
 CLUSTER = [PUBLISHER, Node("publisher-2"), Node("publisher-3")]

@@ -13,9 +13,9 @@ from ropewalk.replication.blobs.limits import ANSWER_S, FROM_ORIGIN_MAX, TURN_S
 from ropewalk.replication.blobs.replicated_store import open_copies
 from ropewalk.storage.blobs.files import FileBlobs
 from ropewalk.storage.blobs.port import PIECE_BYTES, BlobRef, BlobSource
-from ropewalk.testing.conformance.blobs import read_all
 from ropewalk.testing.virtual_time import run_virtual
 from tests.replication.blobs.nodes import PUBLISHER, Nodes, Peers, passed
+from tests.storage.conformance.blobs import read_all
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -17,8 +17,8 @@ from ropewalk.replication.blobs.replicated_store import ReplicatedBlobStore, ope
 from ropewalk.replication.caches.group import Group, Role
 from ropewalk.storage.blobs.files import FileBlobs
 from ropewalk.storage.blobs.port import BlobHasher, BlobRef, DiskFull
-from ropewalk.testing.conformance.blobs import read_all, stream
 from tests.replication.blobs.nodes import fill_disk
+from tests.storage.conformance.blobs import read_all, stream
 
 CONTENT = bytes(range(256)) * 5_000
 

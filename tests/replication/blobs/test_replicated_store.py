@@ -8,9 +8,9 @@ from ropewalk.errors import NotAccepted
 from ropewalk.net.rendezvous import Node, in_order
 from ropewalk.replication.blobs.fetcher import Fetcher
 from ropewalk.replication.blobs.limits import COPIES, GRACE_S, REPAIR_EVERY_S
-from ropewalk.testing.conformance.blobs import BLOB_CHECKS, BlobCheck, read_all, stream
 from ropewalk.testing.virtual_time import run_virtual
 from tests.replication.blobs.nodes import CLUSTER, PUBLISHER, Nodes, fill_disk, passed
+from tests.storage.conformance.blobs import BLOB_CHECKS, BlobCheck, read_all, stream
 
 EDGES = [Node(f"edge-{number}", f"zone-{number % 2}") for number in range(5)]
 

@@ -11,7 +11,7 @@ import pytest
 from ropewalk.errors import Damaged, NotAccepted, Rejected
 from ropewalk.storage.blobs.files import FileBlobs
 from ropewalk.storage.blobs.port import BlobRef
-from ropewalk.testing.conformance.blobs import BLOB_CHECKS, BlobCheck, read_all, stream
+from tests.storage.conformance.blobs import BLOB_CHECKS, BlobCheck, read_all, stream
 
 CONTENT = b"content" * 100_000
 

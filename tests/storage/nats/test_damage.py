@@ -16,8 +16,8 @@ from ropewalk.storage.nats.connection import connect
 from ropewalk.storage.nats.engine import NatsEngine
 from ropewalk.storage.nats.local_servers import LocalServers
 from ropewalk.storage.nats.log import NatsLog, names_of
-from ropewalk.testing.conformance.ports import payloads
 from tests.runtime.served import Add, counters
+from tests.storage.conformance.ports import payloads
 from tests.waiting import Wait
 
 WRONG = 5

@@ -25,8 +25,8 @@ from ropewalk.storage.nats.streams import TooFewServers
 from ropewalk.storage.ports.log import PlacedLog, SharedLog
 from ropewalk.storage.transfer import snapshot_transfer
 from ropewalk.storage.urls import open_engine
-from ropewalk.testing.conformance.ports import ENGINE_CHECKS, SHARED_CHECKS, EngineCheck
 from ropewalk.testing.virtual_time import run_virtual
+from tests.storage.conformance.ports import ENGINE_CHECKS, SHARED_CHECKS, EngineCheck
 from tests.waiting import Wait, until
 
 NUMBERS = count()

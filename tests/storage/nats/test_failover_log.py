@@ -23,7 +23,7 @@ from ropewalk.storage.nats.log import NatsLog
 from ropewalk.storage.nats.streams import TooFewServers
 from ropewalk.storage.ports.engine import Storage
 from ropewalk.storage.ports.log import Log
-from ropewalk.testing.conformance.ports import ENGINE_CHECKS, SHARED_CHECKS, EngineCheck, payloads
+from tests.storage.conformance.ports import ENGINE_CHECKS, SHARED_CHECKS, EngineCheck, payloads
 from tests.storage.nats.conftest import running
 from tests.storage.nats.test_engine import NUMBERS, Renamed, leader_of
 from tests.storage.relayed import insisting

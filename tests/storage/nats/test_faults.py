@@ -16,7 +16,7 @@ from ropewalk.storage.nats.engine import NatsEngine
 from ropewalk.storage.nats.local_servers import LocalServers
 from ropewalk.storage.nats.streams import TooFewServers
 from ropewalk.storage.ports.log import Log, SharedLog
-from ropewalk.testing.conformance.ports import ENGINE_CHECKS, SHARED_CHECKS, EngineCheck, payloads
+from tests.storage.conformance.ports import ENGINE_CHECKS, SHARED_CHECKS, EngineCheck, payloads
 from tests.storage.nats.cut import cuttable
 from tests.storage.nats.test_engine import NUMBERS, Renamed
 from tests.storage.nats.test_failover_log import Insisting

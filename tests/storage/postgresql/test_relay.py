@@ -22,7 +22,7 @@ from ropewalk.observability.rpc_metrics import RPC_COUNTS
 from ropewalk.storage.postgresql.relay import channel_of
 from ropewalk.storage.postgresql.tunnel import WINDOW_PACKETS, Tunnel
 from ropewalk.storage.urls import open_engine
-from ropewalk.testing.conformance.ports import SHARED_CHECKS
+from tests.storage.conformance.ports import SHARED_CHECKS
 from tests.storage.postgresql.test_engine import opening
 from tests.waiting import until
 

@@ -31,7 +31,7 @@ from ropewalk.systems.clinical.machine.reviews import NEWEST, Review, asking_rev
 from ropewalk.systems.clinical.machine.versions import Versions
 from ropewalk.systems.clinical.service import clinical
 from ropewalk.systems.clinical.site.resources import change_of
-from ropewalk.testing.conformance.ports import check_machine
+from ropewalk.testing.machine_checks import check_machine
 from tests.stored import replay
 from tests.systems.clinical.sites import consent, observation, patient
 

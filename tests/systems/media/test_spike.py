@@ -8,9 +8,9 @@ from ropewalk.net.rendezvous import Node
 from ropewalk.storage.blobs.port import BlobRef
 from ropewalk.systems.media.limits import PACE
 from ropewalk.systems.media.viewers import Viewers
-from ropewalk.testing.conformance.blobs import read_all
 from ropewalk.testing.virtual_time import run_virtual
 from tests.replication.blobs.nodes import PUBLISHER, Nodes, passed
+from tests.storage.conformance.blobs import read_all
 from tests.systems.media.test_viewers import Known, request_of
 
 PLACES = 10

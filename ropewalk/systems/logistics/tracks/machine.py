@@ -9,7 +9,7 @@ Pure:       no I/O, clock or randomness.
 Promise:    each pair of device and time is in the tracks once, as it first arrived. The order of uploads, and how
             they are spread over records, changes no track. Nor does it change the newest fix, unless some are ahead
             of the clock.
-Checked by: tests/systems/logistics/tracks/test_machine.py, ropewalk.testing.conformance.ports (machine checks)
+Checked by: tests/systems/logistics/tracks/test_machine.py, ropewalk.testing.machine_checks
 """
 
 import struct

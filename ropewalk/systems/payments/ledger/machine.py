@@ -1,7 +1,7 @@
 """The ledger as a standalone state machine, for a service that only keeps accounts.
 
 Promise:    pending transfers expire before the requests of the first batch at or after their deadline.
-Checked by: tests/systems/payments/ledger/test_machine.py, ropewalk.testing.conformance.ports (machine checks)
+Checked by: tests/systems/payments/ledger/test_machine.py, ropewalk.testing.machine_checks
 """
 
 from ropewalk.core import Batch, Outcome

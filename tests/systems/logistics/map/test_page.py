@@ -11,11 +11,11 @@ import pytest
 
 from ropewalk.errors import Rejected
 from ropewalk.systems.logistics.map import page as map_page
-from ropewalk.systems.logistics.map.countries import Atlas, outlines
 from ropewalk.systems.logistics.map.tiles import Tiles
 from tests import patient_httpx as httpx
 from tests.cli.running import Running, running
 from tests.systems.logistics.map.browser import opened
+from tools.countries import Atlas, outlines
 
 DEPOT = {"type": "Point", "coordinates": [13.4, 52.5], "metres": 500}
 ORANGE = "228,87,46"

@@ -18,7 +18,7 @@ from ropewalk.systems.logistics.places.service import places_with
 from ropewalk.systems.logistics.places.shapes import Circle, Polygon, Shape
 from ropewalk.systems.logistics.places.visits import Visit
 from ropewalk.systems.logistics.tracks.messages import FIXES, Told
-from ropewalk.testing.conformance.ports import check_machine
+from ropewalk.testing.machine_checks import check_machine
 from tests.systems.logistics.places.test_shapes import ring
 
 SQUARES = {"west": (0, 0, 4, 4), "east": (3, 0, 8, 4)}

@@ -29,7 +29,7 @@ from ropewalk.systems.logistics.tracks.messages import (
     fixes_in,
 )
 from ropewalk.systems.logistics.tracks.oracle import Oracle
-from ropewalk.testing.conformance.ports import check_machine
+from ropewalk.testing.machine_checks import check_machine
 
 NOW_MS = 1_700_000_000_000
 DEVICES = "van", "lorry", "bicycle"

@@ -42,7 +42,7 @@ from ropewalk.systems.payments.iso20022.reader import read
 from ropewalk.systems.payments.iso20022.samples import credit_transfer, recall
 from ropewalk.systems.payments.iso20022.writer import write
 from ropewalk.systems.payments.machine import PaymentsMachine
-from ropewalk.testing.conformance.ports import check_machine
+from ropewalk.testing.machine_checks import check_machine
 from tests.systems.payments.instant.desks import Apart, Desk, Together
 from tests.systems.payments.instant.story import Story, uetr
 from tests.systems.payments.processing.town import Town

@@ -39,7 +39,7 @@ from ropewalk.systems.payments.processing.messages import (
     ListWindows,
     SubmitFile,
 )
-from ropewalk.testing.conformance.ports import check_machine
+from ropewalk.testing.machine_checks import check_machine
 from tests.systems.payments.processing.town import CAPSTAN, HARBOR, MEADOW, Town, batch_of, file_of
 
 

@@ -16,7 +16,7 @@ from typing import Final
 
 from ropewalk.errors import Damaged, NotAccepted, Rejected
 from ropewalk.storage.blobs.port import PIECE_BYTES, BlobReader, BlobRef, BlobSource, BlobStore
-from ropewalk.testing.conformance.ports import fails
+from tests.storage.conformance.ports import fails
 
 BlobCheck = Callable[[BlobStore], Awaitable[None]]
 

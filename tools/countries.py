@@ -1,7 +1,7 @@
 """The generator of `countries.json`, the map's outlines, from Natural Earth's countries.
 
     npm pack world-atlas@2.0.2 && tar xzf world-atlas-2.0.2.tgz
-    python -m ropewalk.systems.logistics.map.countries < package/countries-110m.json > countries.json
+    python -m tools.countries < package/countries-110m.json > countries.json
 
 The atlas is TopoJSON. The result has two paths as SVG writes them: `land` to fill, and `borders` to draw. Their unit
 is a hundredth of a degree of the Mercator projection, y downwards.

@@ -1,45 +1,31 @@
-"""Conformance checks for any implementation of the storage ports. No test framework is needed.
+"""Conformance checks for any implementation of the storage ports.
 
     for check in ENGINE_CHECKS:
         asyncio.run(check(make_engine))          # each gets a function that opens the engine, again after a crash
 
 A check is an async function named as a claim. It raises AssertionError if the claim is false, and any other error if
-it could not finish. `python -m ropewalk.testing MODULE:FUNCTION` runs them all against your own engine, and kills
-processes that write through it (`ropewalk.testing.conformance.crashes`).
+it could not finish. `crashes` also kills processes that write through an engine.
 
 Promise:    an engine that passes can back any service, as far as one process can tell.
 Not given:  durability against the loss of power: that takes another machine.
-Checked by: tests/storage/test_conformance.py; tests/testing/canaries/test_conformance.py plants bugs,
-            tests/storage/test_conformance.py
+Checked by: tests/storage/test_conformance.py; tests/testing/canaries/test_conformance.py plants bugs
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 from ropewalk.core.chain import START, Position
 from ropewalk.core.codec import checksum
 from ropewalk.core.lsm.ordered_store import StoreSizes
-from ropewalk.core.machine import Batch, Machine, Outcome, Received, Request, Saved
-from ropewalk.errors import Damaged, Rejected, RopewalkError, invariant
+from ropewalk.core.machine import Saved
+from ropewalk.errors import Damaged, Rejected, RopewalkError
 from ropewalk.storage.ports.engine import Engine, Storage
 from ropewalk.storage.ports.high_water_mark import Mark
 from ropewalk.storage.ports.log import Log, SharedLog, Trimmed
 from ropewalk.storage.ports.segment_store import open_store
 from ropewalk.storage.ports.snapshots import copy_snapshot, read_snapshot, write_snapshot
-
-__all__ = [
-    "ENGINE_CHECKS",
-    "SHARED_CHECKS",
-    "EngineCheck",
-    "OpenEngine",
-    "StorageCheck",
-    "check_batching",
-    "check_machine",
-    "engine_check",
-    "payloads",
-    "storage_check",
-]
+from tests.waiting import Wait
 
 _SEEN_S: Final = 30.0
 """How long a record or a snapshot may take to be seen by another process."""
@@ -463,10 +449,10 @@ async def a_log_keeps_what_one_process_needs_and_each_notices_the_trim(one: Stor
 async def a_process_can_load_the_snapshot_of_another(one: Storage, other: Storage) -> None:
     one.shelf.put("blob", b"settled")
     await write_snapshot(one.snapshots, one.shelf, position=Position(1), saved=Saved({"a": b"12"}, ["blob"]))
-    # A process that can't be reached now has no positions. If that lasts, this is a TimeoutError.
-    async with asyncio.timeout(_SEEN_S):
-        while not (sources := [each for each in other.others if await each.positions()]):
-            await asyncio.sleep(0.01)
+    # A process that can't be reached now has no positions.
+    wait = Wait(limit_s=_SEEN_S)
+    while not (sources := [each for each in other.others if await each.positions()]):
+        await wait.pause()
     [source] = sources
     await copy_snapshot(source, Position(1), other.snapshots, other.shelf)
     copied = await read_snapshot(other.snapshots, other.shelf, Position(1))
@@ -480,69 +466,3 @@ async def fails(attempt: Awaitable[object], error: type[RopewalkError], claim: s
     except error:
         return
     raise AssertionError(claim)
-
-
-# Conformance checks for any state machine, given commands that it accepts.
-
-_BEGIN_NS: Final = 1_700_000_000_000_000_000
-"""A realistic start time, in nanoseconds since 1970, since a machine may use a calendar."""
-
-
-async def check_machine(
-    make: Callable[[], Machine],
-    batches: Sequence[Sequence[Request]],
-    *,
-    messages: Callable[[int], Sequence[Received]] = lambda _: (),
-) -> None:
-    """Check a machine's determinism and snapshots on valid batches.
-
-    `messages` returns the incoming messages for a batch number. Two machines must agree on every outcome and digest.
-    One that is saved and loaded between batches must behave like one that was not. A changed state must change the
-    digest.
-    """
-    straight, restarted, again = make(), make(), make()
-    digest, parts = straight.digest(), _parts(straight)
-    for number, requests in enumerate(batches, start=1):
-        received = messages(number)
-        batch = Batch(Position(number), _BEGIN_NS + number * 1_000_000_000, requests, received)
-        for request in requests:
-            straight.vet(request.command)
-        outcomes = [machine.apply(batch) for machine in (straight, restarted, again)]
-        invariant(outcomes[0] == outcomes[1] == outcomes[2], "equal machines give equal outcomes", batch=number)
-        asked = [*received, *requests]
-        invariant(len(outcomes[0].replies) == len(asked), "there is a reply to each, messages first", batch=number)
-        for machine in (straight, restarted, again):
-            machine.check()
-        digest_before, parts_before = digest, parts
-        digest, parts = straight.digest(), _parts(restarted)
-        restarted = make()
-        restarted.load(parts)
-        invariant(digest == restarted.digest() == again.digest(), "equal machines have equal digests", batch=number)
-        invariant(
-            digest != digest_before or parts == parts_before, "a changed state has another digest", batch=number
-        )
-
-
-def check_batching(
-    make: Callable[[], Machine], requests: Sequence[Request], *, messages: Sequence[Received] = ()
-) -> None:
-    """Check that a machine's replies, messages, events and state don't depend on how input is batched.
-
-    Not every machine promises this: timers fire between batches, and a reply may include its batch's position.
-    """
-    together, apart = make(), make()
-    whole = together.apply(Batch(Position(1), _BEGIN_NS, requests, messages))
-    singly = [apart.apply(Batch(Position(1), _BEGIN_NS, [], [message])) for message in messages]
-    singly += [apart.apply(Batch(Position(1), _BEGIN_NS, [request])) for request in requests]
-    invariant(_told([whole]) == _told(singly), "what is told does not depend on the batch that a request is in")
-    invariant(together.digest() == apart.digest(), "the state does not depend on how requests are batched")
-
-
-def _told(outcomes: Sequence[Outcome]) -> list[list[object]]:
-    """Return the replies, sent messages and events of a machine's batches, as three ordered lists."""
-    kinds = ("replies", "sent", "events")
-    return [[each for outcome in outcomes for each in getattr(outcome, kind)] for kind in kinds]
-
-
-def _parts(machine: Machine) -> dict[str, bytes]:
-    return {name: bytes(part) for name, part in machine.save().parts.items()}

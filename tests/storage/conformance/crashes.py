@@ -18,7 +18,7 @@ from random import Random
 
 from ropewalk.core.chain import Position
 from ropewalk.storage.ports.engine import Engine
-from ropewalk.testing.conformance.ports import payloads
+from tests.storage.conformance.ports import payloads
 
 _SNAPSHOT_EVERY = 10
 
@@ -31,7 +31,7 @@ def check_crashes(place: str, *, number: int, kills: int, random: Random, folder
     appended: list[int] = []
     snapshots: list[int] = []
     for _ in range(kills):
-        command = [sys.executable, "-m", "ropewalk.testing.conformance.crashes", place, str(number)]
+        command = [sys.executable, "-m", "tests.storage.conformance.crashes", place, str(number)]
         with subprocess.Popen(command, cwd=folder, stdout=subprocess.PIPE, text=True) as child:
             assert child.stdout is not None
             for _ in range(random.randint(1, 60)):

@@ -1,1 +1,0 @@
-"""Conformance checks that any engine, blob store or state machine must pass."""

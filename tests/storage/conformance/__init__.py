@@ -1,0 +1,1 @@
+"""Conformance checks that any engine or blob store must pass."""
