@@ -494,7 +494,10 @@ def _advice(problem: Json, url: httpx.URL) -> str:
         if "/access/" in str(problem["unknown_path"]):
             return " The node runs without --access, or --url is not its root."
         if "webhooks" in str(problem["unknown_path"]).split("/"):
-            return " This service has no webhooks. Serve it `with_webhooks(…)`, or check --url and --app."
+            return (
+                " This service has no webhooks. Give an App `webhooks=True`, serve a Service `with_webhooks(…)`, or "
+                "check --url and --app."
+            )
         return f" {another_at(url)}"
     if problem.get("type") == f"{_OURS}not_signed_in":
         return f" Commands send the one in {API_KEY_VARIABLE}."

@@ -40,10 +40,10 @@ def _parse_time(_: click.Context, __: click.Parameter, text: str) -> str:
 def purge(client: CommandClient, *, before: str, as_json: bool) -> None:
     """Remove deleted and overwritten data from the files of every replica, for all services of a node.
 
-    Use a time after the delete. A retry of a request from before that time is then refused, and subscribers in other
-    programs miss the events that they have not read. Older backups keep everything, and so does an archive until
-    --archive-keep has passed. Jobs, runs, timers and dead letters stay too: the output lists them, and says until
-    when.
+    Use a time after the delete. A retry of a request from before that time is then refused. The purge waits until
+    the known readers have the earlier events, and fails if one stays behind. Older backups keep everything, and so
+    does an archive until --archive-keep has passed. Jobs, runs, timers and dead letters stay too: the output lists
+    them, and says until when.
 
     It needs an admin's key, or without --access the local key. All nodes must be up.
     They go on serving. This can't be undone.

@@ -203,7 +203,8 @@ def prove(
     transfers and trips, which test its core. So have gossip, whose members must agree who is there, media, whose
     nodes must not lose a video or give a wrong byte of it, sites, which work alone while links between them are cut,
     clinical, whose sites keep patient records, jobs, which tests the job queue, its workers and schedules,
-    workflows, whose runs must end though their nodes fail, and placement, which moves replicas among up to 50 nodes.
+    workflows, whose runs must end though their nodes fail, attempts, in which followers run an app's commands, and
+    placement, which moves replicas among up to 50 nodes.
 
     With `--nodes 3` there is no simulation: three nodes and three NATS servers run on this machine. Clients ask them
     while one fault follows another, and their answers must follow from the logs. Sites run without NATS. Links
