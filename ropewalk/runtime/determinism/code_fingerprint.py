@@ -15,19 +15,24 @@ import sysconfig
 from collections import deque
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from datetime import date, time, timedelta
+from datetime import date, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
 from functools import cached_property, partial
 from hashlib import blake2b
 from types import CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, Final, get_args
+from zoneinfo import ZoneInfo
 
 import msgspec
 
 from ropewalk.core.signatures import annotations_of
 
-_CONSTANTS: Final = (type(None), int, float, str, bytes, Decimal, date, time, timedelta, Enum, re.Pattern, range)
+CONSTANTS: Final = (
+    type(None), int, float, str, bytes, Decimal, date, time, timedelta, timezone, ZoneInfo, Enum, re.Pattern, range,
+)  # fmt: skip
+"""The types whose values a fingerprint compares."""
+
 _INSTALLED: Final = (sysconfig.get_path("purelib"), sysconfig.get_path("platlib"))
 _OTHER_SITES: Final = re.compile(r"/(site|dist)-packages/")
 """Libraries outside this environment's own folder, as with `pip install --user` or --system-site-packages."""
@@ -57,7 +62,7 @@ def _visits(roots: Iterable[object]) -> Iterator[tuple[object, bool, str]]:
     while pending:
         value, is_given = pending.popleft()
         is_own = False
-        if isinstance(value, _CONSTANTS):
+        if isinstance(value, CONSTANTS):
             text = repr(value)
         elif id(value) in seen:
             value, text = None, f"#{seen[id(value)][0]}"
@@ -93,7 +98,7 @@ class _Walk:
         yield from _parts(value)
         if isinstance(value, FunctionType):
             yield from (value.__code__, value.__defaults__, value.__kwdefaults__, annotations_of(value))
-            yield from self._named(namespace=value.__globals__, names=sorted({*_names_in(value.__code__)}), inside=())
+            yield from self._named(namespace=value.__globals__, names=sorted({*names_in(value.__code__)}), inside=())
             return
         yield value.__bases__
         yield [annotations_of(value), *(getattr(value, name, None) for name in _FIELDS)]
@@ -112,11 +117,12 @@ class _Walk:
                 yield from self._named(namespace=vars(value), names=names, inside=(*inside, value))
 
 
-def _names_in(code: CodeType) -> Iterator[str]:
+def names_in(code: CodeType) -> Iterator[str]:
+    """Yield the names of the globals and attributes that a function's code uses."""
     yield from code.co_names
     for constant in code.co_consts:
         if isinstance(constant, CodeType):
-            yield from _names_in(constant)
+            yield from names_in(constant)
 
 
 def _parts(value: Any) -> Iterator[object]:

@@ -20,6 +20,7 @@ from types import CodeType, FunctionType
 from typing import Final
 
 from ropewalk.app.callables.registry import Registry
+from ropewalk.app.database.rows.definitions import IndexDefinition
 from ropewalk.core.codec import checksum
 from ropewalk.core.release_skew import RELEASE
 from ropewalk.observability.tracebacks import is_users, short_text
@@ -47,16 +48,44 @@ def name_release(code: Registry) -> None:
 def installation_checksum(code: Registry) -> bytes:
     """Return a checksum that is equal on nodes with the same app, release name, Python and installed packages."""
     name_release(code)
-    packages = set()
-    for folder in sys.path:
-        # Their names have the versions, and listing them is a hundred times faster than `importlib.metadata`.
-        with suppress(OSError):
-            packages |= {each for each in os.listdir(folder or ".") if each.endswith((".dist-info", ".egg-info"))}
     apps = sorted({(name, each.release) for name, each in code.colocated.items()})
-    facts = RELEASE, sys.version_info[:3], sorted(packages), code.meters.release, code.release, apps
+    facts = RELEASE, sys.version_info[:3], installed_packages(), code.meters.release, code.release, apps
     # A name that is given may be the same for different sources.
     sources = _sources(_modules_of(code), code.meters.roots) if os.environ.get(RELEASE_VARIABLE) else []
     return checksum(ascii(facts).encode(), *sources)
+
+
+def installed_packages() -> list[str]:
+    """Return the names of the packages' metadata folders, which have their versions."""
+    packages = set()
+    for folder in sys.path:
+        # This is a hundred times faster than `importlib.metadata`.
+        with suppress(OSError):
+            packages |= {each for each in os.listdir(folder or ".") if each.endswith((".dist-info", ".egg-info"))}
+    return sorted(packages)
+
+
+def table_definitions(code: Registry) -> dict[str, object]:
+    """Return all that decides how each table behaves, without the lines where it stands."""
+    return {
+        name: (
+            each.row_type,
+            each.key,
+            each.upgrade,
+            [
+                (i.name, i.fields, i.key, i.where, i.is_unique, i.each, i.cascades, i.nulled, i.totals, *_searched(i))
+                for i in each.indexes
+                if not i.is_implied
+            ],
+            each.unenforced,
+            each.codec.derived,
+        )
+        for name, each in code.tables.items()
+    }
+
+
+def _searched(index: IndexDefinition) -> list[object]:
+    return [()] if index.search is None else [index.search.fields, *index.search.options]
 
 
 def _modules_of(code: Registry) -> set[str]:
