@@ -18,12 +18,13 @@ import msgspec
 from msgspec.structs import replace
 
 from ropewalk.coordination.jobs import messages
-from ropewalk.coordination.jobs.limits import WORKER_BODY_BYTES
+from ropewalk.coordination.jobs.limits import QUEUE_PARTITIONS_MAX, WORKER_BODY_BYTES
 from ropewalk.coordination.jobs.machine import JobMachine
 from ropewalk.coordination.jobs.messages import JobView, Poll, Polled
 from ropewalk.coordination.jobs.owners import TASK_QUEUES
 from ropewalk.coordination.jobs.routing import QueueRouter
 from ropewalk.coordination.jobs.schedules import SCHEDULES, Schedule
+from ropewalk.core.codec import decode_value, encode_message
 from ropewalk.core.limits import DEADLINE_DEFAULT_S, DEADLINE_MAX_S
 from ropewalk.core.machine import NO_ID
 from ropewalk.core.partitioning import log_name
@@ -52,11 +53,12 @@ _FORM_OF_09: Final = 12
 """The `Poll.reads` of release 0.9. Its workers and earlier ones report their release in no other way."""
 
 
-class AwaitJobs(msgspec.Struct, frozen=True):
-    """Wait up to `wait_s` seconds until one of these queues has jobs to lease."""
+class AwaitJobs(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Wait up to `wait_s` seconds until one of these queues has jobs to lease, or has some in a `shard`."""
 
     queues: list[str]
     wait_s: Annotated[float, msgspec.Meta(ge=0, le=DEADLINE_MAX_S)] = 0.0
+    shard: Annotated[int, msgspec.Meta(ge=0, lt=QUEUE_PARTITIONS_MAX)] = 0
 
 
 def queue_log(service_name: str) -> str:
@@ -107,21 +109,30 @@ async def read(
     return await router_of(node, deadline_s).read(query, kind, level)
 
 
-async def await_end(node: ServiceHandle, id_: str, *, wait_s: float, queue: str | None = None) -> JobView | None:
+async def await_end(
+    node: ServiceHandle, id_: str, *, wait_s: float, queue: str | None = None, shard: int = 0
+) -> JobView | None:
     """Return a job once it has ended, or as it is after `wait_s` seconds. Return None if it is unknown."""
     router = router_of(node)
-    number = router.number_of(queue)
+    number = shard or router.number_of(queue)
     async with (await router.partition(number)).subscribe(f"{messages.ENDED}{id_}") as watch:
         job: JobView | None = await router.read(messages.GetJob(id_, queue), JobView | None, STRONG)
         if job is None or job.state.has_ended or not wait_s:
             return job
-        if router.number_of(job.queue) == number:
+        # A job's number ends with its partition.
+        shard = own if (own := job.number % QUEUE_PARTITIONS_MAX) in router.shards and not _is_early(job) else 0
+        if (shard or router.number_of(job.queue)) == number:
             now_s = asyncio.get_running_loop().time
             ends_s, has_moved = now_s() + wait_s, False
             with suppress(NotAccepted):
                 has_moved = (await watch.event(deadline_s=wait_s)).event.kind == "job_moved"
             wait_s = max(0.0, ends_s - now_s()) if has_moved else 0.0
-    return await await_end(node, id_, wait_s=wait_s, queue=job.queue)
+    return await await_end(node, id_, wait_s=wait_s, queue=job.queue, shard=shard)
+
+
+def _is_early(job: JobView) -> bool:
+    """Return True for a job from before the queue had several partitions, whose number is a plain count."""
+    return job.number < 2**40
 
 
 async def with_moved_job(node: Node, view: messages.ScheduleView, level: ReadLevel = STRONG) -> messages.ScheduleView:
@@ -167,22 +178,25 @@ async def _poll(node: ServiceHandle, poll: Poll, terms: CallOptions) -> Polled:
     # Under overload, finishing jobs and keeping leases comes before taking new work.
     reply = await submit(node, poll, deadline_s=terms.left_s, priority=Priority.CRITICAL)
     polled = cast(Polled, reply)
-    return await with_traces(node, polled, poll.worker) if polled.jobs else polled
+    return await with_traces(node, polled, poll) if polled.jobs else polled
 
 
-async def with_traces(node: ServiceHandle, polled: Polled, worker: str) -> Polled:
+async def with_traces(node: ServiceHandle, polled: Polled, poll: Poll) -> Polled:
     """Add to each leased job the trace of its cause, which the partition keeps under the job's number."""
     router, contexts = router_of(node, _CATCH_UP_S), dict[int, bytes]()
     numbers = defaultdict[str, list[int]](list)
     for job in polled.jobs:
         numbers[job.queue].append(job.number)
-    for partition, queues in router.by_partition(numbers).items():
+    for partition, queues in ({poll.shard: [*numbers]} if poll.shard else router.by_partition(numbers)).items():
         own = [number for name in queues for number in numbers[name]]
         # The jobs are leased, and matter more than their traces.
         with suppress(NotAccepted):
             traces = await _TRACES.of(await router.partition(partition), own, deadline_s=_CATCH_UP_S)
             contexts.update(zip(own, traces, strict=True))
-    jobs, is_own_worker = [*polled.jobs], isinstance(node, Node) and worker.rpartition(":")[0] == node.cluster.name
+    jobs, is_own_worker = (
+        [*polled.jobs],
+        isinstance(node, Node) and poll.worker.rpartition(":")[0] == node.cluster.name,
+    )
     for at, job in enumerate(jobs):
         if context := contexts.get(job.number):
             # A saga's task passes its trace on to other programs.
@@ -204,6 +218,8 @@ _TRACES: Final = Inspection("jobs.traces", _traces, question=list[int], result=l
 
 
 async def _await_jobs(node: ServiceHandle, asked: AwaitJobs, _: CallOptions) -> bool:
+    if asked.shard:
+        return await _await_in(node, asked.shard, asked)
     groups = router_of(node).by_partition(asked.queues)
     if len(groups) <= 1:
         return await _await_in(node, next(iter(groups), 0), asked)
@@ -223,10 +239,14 @@ async def _await_jobs(node: ServiceHandle, asked: AwaitJobs, _: CallOptions) -> 
 async def _await_in(node: ServiceHandle, number: int, asked: AwaitJobs) -> bool:
     now_s, router = asyncio.get_running_loop().time, router_of(node)
     until_s, subjects = now_s() + asked.wait_s, {f"{messages.READY}{name}" for name in asked.queues}
-    async with (await router.partition(number)).subscribe(messages.READY) as watch:
-        if await router.read(messages.HasReadyJobs(asked.queues), bool, ANY_STALENESS):
+    partition, query = await router.partition(number), messages.HasReadyJobs(asked.queues)
+    async with partition.subscribe(messages.READY) as watch:
+        if asked.shard:
+            if decode_value((await partition.read(encode_message(query), level=ANY_STALENESS)).answer, bool):
+                return True
+        elif await router.read(query, bool, ANY_STALENESS):
             return True
-        if router.by_partition(asked.queues).keys() - {number}:
+        elif router.by_partition(asked.queues).keys() - {number}:
             # A queue has moved. The caller asks again, and then waits there.
             return False
         with suppress(NotAccepted):

@@ -16,6 +16,7 @@ import msgspec
 from ropewalk.coordination.jobs import views
 from ropewalk.coordination.jobs.findings import queue_findings
 from ropewalk.coordination.jobs.messages import (
+    AddShards,
     CancelJobs,
     Command,
     Define,
@@ -29,8 +30,11 @@ from ropewalk.coordination.jobs.messages import (
     SplitQueue,
     SplitState,
     Stamped,
+    shards_in,
 )
+from ropewalk.coordination.jobs.owners import WORKFLOW_QUEUES
 from ropewalk.coordination.jobs.releases import Releases
+from ropewalk.coordination.jobs.shards import SHARD_TAG, ShardTransitions, next_return_ns
 from ropewalk.coordination.jobs.splits import MAIL_TAG, SplitTransitions, begin_split
 from ropewalk.coordination.jobs.state import (
     HOLDS,
@@ -85,7 +89,7 @@ class JobMachine(StoreMachine, ReportingMachine):
     It also takes values of up to `VALUE_BYTES_MAX`.
     Version 9 keeps a job's `receipts`, and its `successor`. It also stores `streams`, and forgets jobs on request.
     Version 10 keeps a workflow's step, and the id of a forgotten job, for at most a day.
-    It also takes a poll's `claims`.
+    It also takes a poll's `claims`, and has `shards`.
     """
 
     def __init__(self, name: str, store: OrderedStore, partition: int = 0) -> None:
@@ -123,6 +127,27 @@ class JobMachine(StoreMachine, ReportingMachine):
         queue = self._catalog.queues.get(name)
         return queue is not None and queue.is_paused
 
+    @property
+    def is_shard(self) -> bool:
+        """True if this partition is one of the `shards`."""
+        return bool(self._place.partition and self._catalog.sharding)
+
+    @property
+    def shard_count(self) -> int:
+        """The number of shards, in partition 0."""
+        return len(shards_in(self._split.moved))
+
+    @property
+    def has_local_queues(self) -> bool:
+        """True if the shards run some queue's jobs."""
+        return bool(self._catalog.sharding and self._catalog.sharding.local)
+
+    @property
+    def plain_jobs_done(self) -> int:
+        """The number of this partition's done jobs of which a shard could have run some."""
+        queues = [each for each in self._catalog.queues.values() if not each.name.startswith(WORKFLOW_QUEUES)]
+        return sum(each.done for each in queues if each.settings is not None and not each.settings.has_limits)
+
     def has_idle_queue(self, name: str, release: bytes) -> bool:
         """Return True if a new job in this partition's queue would be the next for a worker of this release."""
         queue, releases = self._catalog.queues.get(name), self._catalog.releases
@@ -144,10 +169,12 @@ class JobMachine(StoreMachine, ReportingMachine):
     def apply(self, batch: Batch) -> Outcome:
         """Apply a record. A message that is invalid, or whose job is refused, becomes a dead letter."""
         state = self.store, self._catalog, self._held
-        if self.topology.logs == 1:
+        commands = [_COMMANDS.decode(request.command) for request in batch.requests]
+        if self.topology.logs == 1 and AddShards not in map(type, commands):
             change = Transitions(*state, time_ns=batch.time_ns, version=batch.version)
         else:
-            change = SplitTransitions(*state, self._split, self._place, batch.time_ns, batch.version)
+            rules = ShardTransitions if batch.version >= 10 else SplitTransitions
+            change = rules(*state, self._split, self._place, batch.time_ns, batch.version)
         change.record = self._place.partition, batch.position
         change.fire_timers()
         replies, failures = [b""] * len(batch.messages), []
@@ -155,6 +182,9 @@ class JobMachine(StoreMachine, ReportingMachine):
             change.cause += 1
             if message.command.startswith(MAIL_TAG) and message.sender.startswith(f"{self.name}/"):
                 cast(SplitTransitions, change).take_mail(message.command)
+                continue
+            if message.command.startswith(SHARD_TAG) and message.sender.startswith(f"{self.name}/"):
+                cast(ShardTransitions, change).take_shard_mail(message.command)
                 continue
             try:
                 command = _COMMANDS.decode(message.command)
@@ -177,9 +207,12 @@ class JobMachine(StoreMachine, ReportingMachine):
                 reply = change.receive(command)
             if isinstance(reply, Refused) and isinstance(command, Enqueue):
                 failures.append(Failure(Step.MESSAGE, index, f"Rejected: {reply.detail}"))
-        for request in batch.requests:
+        for command in commands:
             change.cause += 1
-            if isinstance(command := _COMMANDS.decode(request.command), SplitQueue):
+            if isinstance(command, AddShards) and not self._place.partition:
+                reply = cast(ShardTransitions, change).add_shards(command.count)
+                self._note_topology()
+            elif isinstance(command, SplitQueue):
                 reply = begin_split(command.name, self._catalog, self._split, self._place, change.sent)
                 self._note_topology()
             else:
@@ -210,7 +243,10 @@ class JobMachine(StoreMachine, ReportingMachine):
 
     def _wakes_at_ns(self) -> int | None:
         catalog = self._catalog
+        times_ns: tuple[int | None, ...]
         times_ns = catalog.next_expiry_ns, timer_ns(catalog.next_timer) if catalog.next_timer else None
+        if self.is_shard:
+            times_ns = *times_ns, next_return_ns(self.store, catalog)
         return min((each - catalog.offset_ns for each in times_ns if each is not None), default=None)
 
     def read(self, query: bytes) -> bytes:

@@ -4,7 +4,7 @@ Pure:       no I/O, clock or randomness.
 Checked by: tests/coordination/jobs/test_machine.py
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from enum import StrEnum
 from typing import Annotated, Any, Final, Literal
 
@@ -114,6 +114,11 @@ class QueueSettings(msgspec.Struct, frozen=True, omit_defaults=True):
     def outlasts_outages(self) -> bool:
         """True if these are settings `for_outages`."""
         return (self.tries, self.pause_max_ns) == (_OUTAGE_TRIES, _OUTAGE_PAUSE_NS)
+
+    @property
+    def has_limits(self) -> bool:
+        """True if one log must order the starts of the queue's jobs."""
+        return bool(self.at_once or self.rate or self.total_at_once or self.total_rate)
 
     def as_of_version_7(self) -> "QueueSettings":
         """Return the settings without the fields that machines before version 8 don't read."""
@@ -294,6 +299,8 @@ class Poll(msgspec.Struct, frozen=True, tag="job_poll", omit_defaults=True):
     reads: Annotated[int, msgspec.Meta(ge=0, le=2**31 - 1)] = 0
     is_standing: bool = False
     claims: Annotated[Sequence[Enqueue], msgspec.Meta(max_length=limits.JOBS_AT_ONCE_MAX)] = ()
+    shard: Annotated[int, msgspec.Meta(ge=0, lt=limits.QUEUE_PARTITIONS_MAX)] = 0
+    """The partition of the shard that it is for, or 0 for those of its queues."""
 
 
 class NoteArchived(msgspec.Struct, frozen=True, tag="job_archived"):
@@ -421,6 +428,22 @@ class SplitQueue(msgspec.Struct, frozen=True, tag="queue_split"):
     """Give a queue a partition of its own: see `ropewalk.coordination.jobs.splits`."""
 
     name: _Name
+
+
+class AddShards(msgspec.Struct, frozen=True, tag="queue_shards"):
+    """Since version 10: have at least so many shards: see `ropewalk.coordination.jobs.shards`."""
+
+    count: Annotated[int, msgspec.Meta(ge=1)]
+
+
+def shard_name(partition: int) -> str:
+    """Return a shard's name among the moved queues. No function has such a name."""
+    return f"\tshard {partition}"
+
+
+def shards_in(moved: Mapping[str, int]) -> list[int]:
+    """Return the partitions of the shards among the moved queues."""
+    return [number for name, number in moved.items() if name == shard_name(number)]
 
 
 # Replies, and the message to a job's sender.
@@ -709,6 +732,7 @@ Command = (
     | FireNow
     | PauseSchedule
     | SplitQueue
+    | AddShards
     | AppendItems
     | DropStream
 )

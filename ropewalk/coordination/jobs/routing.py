@@ -37,6 +37,7 @@ Ask = Callable[[int, messages.Query], Awaitable[bytes]]
 
 _REPLIES: Final[msgspec.msgpack.Decoder[Reply]] = msgspec.msgpack.Decoder(Reply)
 _MOVED: Final = msgspec.msgpack.encode(Moved({}))[:-1]
+_COUNTS: Final = ("waiting", "delayed", "running", "failed", "done", "retrying")
 _PAUSE_S: Final = 0.005
 _PAUSE_MAX_S: Final = 0.2
 
@@ -71,6 +72,11 @@ class QueueRouter:
         """Return the number of a queue's partition, as far as this process knows."""
         return self._routes.moved.get(queue, 0) if queue else 0
 
+    @property
+    def shards(self) -> list[int]:
+        """The partitions of the shards, as far as this process knows."""
+        return messages.shards_in(self._routes.moved)
+
     async def partition(self, number: int) -> PartitionHandle:
         """Return a partition, once its queue has arrived there. Raises NotAccepted at the deadline."""
         pause_s = _PAUSE_S
@@ -102,14 +108,31 @@ class QueueRouter:
     async def submit(self, command: messages.Command, request_id: bytes = NO_ID) -> Reply:
         """Apply a command in the partitions that it concerns."""
         while True:
-            if isinstance(command, Poll) and self._routes.moved:
+            if isinstance(command, Poll) and command.shard:
+                [reply] = await self._submit(command.shard, [command])
+            elif isinstance(command, Poll) and self._routes.moved:
                 reply = await self._poll(command)
             else:
                 [reply] = await self._submit(self.number_of(_queue_of(command)), [command], request_id)
             if isinstance(command, messages.ByIds) and (ids := messages.ids_elsewhere(reply)):
                 return await self._change_elsewhere(replace(command, ids=ids), cast(Changed, reply), request_id)
+            if isinstance(command, messages.PauseQueue) and reply == Changed(1) and command.is_paused:
+                await self._reach_shards()
             if not isinstance(reply, Moved):
                 return reply
+
+    async def _reach_shards(self) -> None:
+        """Wait until the shards have all that partition 0 has told them. Raises OutcomeUnknown at the deadline."""
+        if len(self._own.partitions) == 1:
+            return
+        try:
+            await self.split_state()
+            for number in self.shards:
+                shard = await self.partition(number)
+                if not await has_received(shard, self._own.partitions[:1], until_s=self._ends_s):
+                    raise NotAccepted(f"{shard.log_name} doesn't have it yet. See /health.")
+        except NotAccepted as error:
+            raise OutcomeUnknown(f"The change is stored, but may not be in force everywhere. {error}") from error
 
     async def enqueue_all(self, jobs: Sequence[messages.Enqueue]) -> list[Reply]:
         """Add jobs of one queue in one record."""
@@ -226,6 +249,8 @@ class QueueRouter:
                 numbers = sorted(self.by_partition(query.queues)) or [0]
             else:
                 numbers = [self.number_of(queue)] if (queue := _queue_of(query)) else [0, *moved.values()]
+                if queue and not isinstance(query, messages.GetItems):
+                    numbers += self.shards
             first = await ask(0, replace(query, routes_known=len(moved))) if numbers[0] == 0 else None
             if first is None or not first.startswith(_MOVED):
                 break
@@ -243,7 +268,15 @@ class QueueRouter:
                 raise NotAccepted(f"Jobs are still on their way to {partition.log_name}. See /health.")
             return msgspec.msgpack.decode(await ask(number, query), type=kind)
 
-        return _merged(query, [*answers, *(await _each(filter(None, numbers), other)).values()])
+        merged = _merged(query, [*answers, *(await _each(filter(None, numbers), other)).values()], self.shards)
+        if merged is not None or level != STRONG or not self.shards:
+            return merged
+        # A shard may have returned the job meanwhile.
+        shards = [await self.partition(number) for number in self.shards]
+        if not await has_received(self._own.partitions[0], shards, until_s=self._ends_s):
+            raise NotAccepted(f"Jobs are still on their way to {self._own.partitions[0].log_name}. See /health.")
+        homes = [number for number in numbers if number not in self.shards]
+        return next(filter(None, [await other(number) for number in homes]), None)
 
     def _asker(self, level: ReadLevel) -> Ask:
         async def ask(number: int, query: messages.Query) -> bytes:
@@ -270,10 +303,10 @@ def _queue_of(message: object) -> str | None:
     return message.name if isinstance(message, messages.PauseQueue) else getattr(message, "queue", None)
 
 
-def _merged(query: messages.RoutedQuery, answers: Sequence[Any]) -> Any:
+def _merged(query: messages.RoutedQuery, answers: Sequence[Any], shards: Sequence[int]) -> Any:
     """Combine the answers of partitions. Later ones win, since a lagging partition 0 may still show a moved queue."""
     if isinstance(query, messages.ListQueues):
-        return [view for _, view in sorted({view.name: view for each in answers for view in each}.items())]
+        return merged_queues([view for each in answers for view in each], shards)
     if not isinstance(query, messages.ListJobs):
         return next(filter(None, answers), answers[0])
     # Below this number, some partition has jobs that it has not examined.
@@ -281,6 +314,19 @@ def _merged(query: messages.RoutedQuery, answers: Sequence[Any]) -> Any:
     jobs = {job.number: job for each in answers for job in each.items if job.number >= floor}
     items = [jobs[number] for number in sorted(jobs, reverse=True)[: query.limit]]
     return JobPage(items, items[-1].number if len(items) == query.limit else floor or None)
+
+
+def merged_queues(views: Sequence[messages.QueueView], shards: Sequence[int]) -> list[messages.QueueView]:
+    """Return one view of each queue: that of its last partition, with the counts of the shards added."""
+    queues = {view.name: view for view in views if view.partition not in shards}
+    for part in (view for view in views if view.partition in shards):
+        if (whole := queues.get(part.name)) is None:
+            queues[part.name] = replace(part, partition=0, settings=None)
+        else:
+            counts = {name: getattr(whole, name) + getattr(part, name) for name in _COUNTS}
+            oldest_ns = min((each for each in (whole.oldest_ns, part.oldest_ns) if each is not None), default=None)
+            queues[part.name] = replace(whole, oldest_ns=oldest_ns, **counts)
+    return [view for _, view in sorted(queues.items())]
 
 
 async def _each(numbers: Iterable[int], call: Callable[[int], Coroutine[Any, Any, T]]) -> dict[int, T]:

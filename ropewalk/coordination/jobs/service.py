@@ -25,6 +25,7 @@ from ropewalk.coordination.jobs.own_worker import as_own_worker
 from ropewalk.coordination.jobs.routes import ROUTER
 from ropewalk.coordination.jobs.schedules import SCHEDULES as SCHEDULES
 from ropewalk.coordination.jobs.schedules import Schedule, next_due_ns, plan
+from ropewalk.coordination.jobs.shard_workers import open_shards_when_busy, serve_shards
 from ropewalk.coordination.jobs.standing_polls import STANDING_POLL
 from ropewalk.coordination.jobs.worker import JobKind, definition_of, running_jobs
 from ropewalk.core.codec import checksum, encode_message
@@ -63,6 +64,9 @@ RUNS_JOBS: Final = ExtensionKey[bool]("ropewalk.runs_jobs", default=True)
 
 BEFORE_WORKER: Final = ExtensionKey[Callable[[Node], Awaitable[None]] | None]("ropewalk.before_worker", default=None)
 """A function that returns once a node's worker may start."""
+
+USE_SHARD: Final = ExtensionKey[Callable[[Node, str], None] | None]("ropewalk.use_shard", default=None)
+"""A function that sends a node's plain jobs to the shard with a log, or to none. Without it, there are no shards."""
 
 DROPPED_QUEUES: Final = ExtensionKey[Collection[str]]("ropewalk.dropped_queues", default=())
 """The queues that a service no longer has, and whose waiting jobs are to be cancelled."""
@@ -213,7 +217,7 @@ def _depths(answer: bytes, now_ns: int) -> list[QueueDepth]:
     ]
 
 
-async def _work(node: Node, _: Node) -> None:
+async def _work(node: Node, own: Node) -> None:
     """Run the service's jobs on this node, until it stops."""
 
     def is_busy_leader() -> bool:
@@ -224,9 +228,11 @@ async def _work(node: Node, _: Node) -> None:
     if kinds := [each for each in JOB_KINDS.of(node.service) or () if each.needs_node or RUNS_JOBS.of(node.service)]:
         if (wait := BEFORE_WORKER.of(node.service)) is not None:
             await wait(node)
+        use_shard = USE_SHARD.of(node.service)
         async with (
             running_jobs(node, kinds, name=node.cluster.name, lock=node.cluster.lock_name) as worker,
             node.cluster.sharing_jobs(node.name, worker),
+            background_tasks(*([serve_shards(node, own, kinds, worker, use_shard)] if use_shard else [])),
         ):
             topic = f"jobs/{node.name}/{checksum(msgspec.json.encode(sorted(worker.queues))).hex()}"
             with as_own_worker(node, worker):
@@ -242,6 +248,8 @@ async def _lead(node: Node, own: Node) -> None:
     async with open_tasks() as tasks:
         for feed in QUEUE_FEEDERS.of(node.service):
             tasks.create_task(feed(node))
+        if USE_SHARD.of(node.service) is not None:
+            tasks.create_task(open_shards_when_busy(node, own))
         tasks.create_task(_cancel_dropped(node, DROPPED_QUEUES.of(node.service)))
         if SCHEDULES.of(node.service):
             await _fire_schedules(node, own)

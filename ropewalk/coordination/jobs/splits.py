@@ -183,11 +183,15 @@ class SplitTransitions(Transitions):
         if partition := self._split.moved.get(command.queue):
             self._mail(partition, _Scheduled(command if self._is_version_5 else replace(command, stamp=b"")))
             return Enqueued(command.id, is_new=True)
-        tick = max(self._catalog.jobs_added // QUEUE_PARTITIONS_MAX + 1, self._now_ns >> _TICK_BITS)
-        self._catalog.jobs_added = tick * QUEUE_PARTITIONS_MAX + self._place.partition - 1
+        number = self._next_number()
+        self._catalog.jobs_added = number - 1
         reply = super()._enqueue(command)
-        self._catalog.jobs_added = tick * QUEUE_PARTITIONS_MAX + self._place.partition
+        self._catalog.jobs_added = number
         return reply
+
+    def _next_number(self) -> int:
+        tick = max(self._catalog.jobs_added // QUEUE_PARTITIONS_MAX + 1, self._now_ns >> _TICK_BITS)
+        return tick * QUEUE_PARTITIONS_MAX + self._place.partition
 
     def _copy(self) -> None:
         split, changed = self._split, self._moving.changed
@@ -320,6 +324,8 @@ def begin_split(
         return Refused("unknown_queue", f"There is no queue {name!r}.")
     if name.startswith(TASK_QUEUES):
         return Refused("owned", f"{name} has the tasks of sagas, which stay in partition 0.")
+    if catalog.sharding and (name in catalog.sharding.local or name in catalog.sharding.draining):
+        return Refused("sharded", f"The jobs of {name} already run in several partitions, or are still leaving them.")
     if other := split.copying or split.sweeping:
         return Refused("splitting", f"The queue {other} is being split off. Wait until that has ended.")
     if len(split.moved) + 1 == QUEUE_PARTITIONS_MAX:

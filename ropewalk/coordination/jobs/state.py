@@ -156,6 +156,8 @@ class Queue(msgspec.Struct):
     """While the total rate is used up: the time of the timer that ends the wait."""
     forgotten_until_ns: int | msgspec.UnsetType = msgspec.UNSET
     """The time until which the id of one of its forgotten jobs stays used."""
+    is_gathering: bool | msgspec.UnsetType = msgspec.UNSET
+    """True while it starts no job here, since its jobs are to leave the `shards`."""
 
     @classmethod
     def named(cls, name: str) -> "Queue":
@@ -171,7 +173,7 @@ class Queue(msgspec.Struct):
     @property
     def is_at_total_limit(self) -> bool:
         """True if a limit for all lanes together allows no start now."""
-        if self.throttled_until_ns:
+        if self.throttled_until_ns or self.is_gathering:
             return True
         return self.settings is not None and 0 < self.settings.total_at_once <= self.running
 
@@ -204,6 +206,21 @@ class Worker(msgspec.Struct, array_like=True):
     last_poll: int
 
 
+class Sharding(msgspec.Struct):
+    """The state that partition 0, or a shard, has of the `shards`.
+
+    `serial` counts partition 0's announcements and cancellations, and a shard has the last one that it has applied.
+    `draining` has the serial at which a queue has stopped being `local`, and in partition 0 the shards that have not
+    emptied it. `offered` has the queues of which shards have returned a backlog, and in partition 0 those shards.
+    """
+
+    local: list[str] = []
+    serial: int = 0
+    has_priorities: bool = False
+    draining: dict[str, tuple[int, list[int]]] = {}
+    offered: dict[str, list[int]] = {}
+
+
 class Catalog(msgspec.Struct):
     """The part of the state that is in memory.
 
@@ -227,6 +244,7 @@ class Catalog(msgspec.Struct):
     handover_position: int | msgspec.UnsetType = msgspec.UNSET
     """The position at which a split has brought held jobs to this partition."""
     ignores_archive: bool | msgspec.UnsetType = msgspec.UNSET
+    sharding: Sharding | msgspec.UnsetType = msgspec.UNSET
 
 
 JOB_ROWS: Final = msgspec.msgpack.Decoder(Job)

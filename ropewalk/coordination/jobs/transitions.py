@@ -226,7 +226,7 @@ class Transitions:
                 return self._fire_now(name, job)
             case messages.PauseSchedule(name, is_paused):
                 return self._pause_schedule(name, is_paused)
-            case messages.SplitQueue():
+            case messages.SplitQueue() | messages.AddShards():
                 return Refused("invalid", "Only an operator's request can split off a queue.")
 
     def receive(self, command: messages.Command) -> Reply:
@@ -237,16 +237,19 @@ class Transitions:
         """Apply an app's message. A cancellation that changes nothing is kept for a start that it has overtaken."""
         reply = self.receive(command)
         if isinstance(command, messages.CancelJobs):
-            until_ns = self._now_ns + limits.CANCELLATION_KEPT_S * _S
             for id_ in cast(Changed, reply).unchanged:
-                self._store.put(key := CANCELLATIONS + checksum(id_.encode()), _ENCODE((issued, until_ns)))
-                self._set_timer(until_ns, _CANCELLATION, key)
+                self._keep_cancellation(CANCELLATIONS + checksum(id_.encode()), issued)
         elif row := self._store.get(key := CANCELLATIONS + checksum(command.id.encode())):
             if not issued.was_overtaken_by(_CANCELLATION_ROWS.decode(row)[0]):
                 self._store.delete(key)
             elif isinstance(reply, Changed) or (isinstance(reply, Enqueued) and reply.is_new):
                 self.receive(messages.CancelJobs([command.id], messages.A_COMMAND))
         return reply
+
+    def _keep_cancellation(self, key: bytes, issued: Issued) -> None:
+        until_ns = self._now_ns + limits.CANCELLATION_KEPT_S * _S
+        self._store.put(key, _ENCODE((issued, until_ns)))
+        self._set_timer(until_ns, _CANCELLATION, key)
 
     def finish(self) -> None:
         """End the expired leases, store the lanes, and announce the queues that have become ready."""

@@ -165,11 +165,12 @@ async def running_jobs(
     grace_s: float = GRACE_S,
     name: str = "",
     lock: str = "",
+    shard: int = 0,
 ) -> AsyncIterator["Worker"]:
     """Run jobs of these kinds while the block runs. `at` is a node, or the URLs of a service's nodes.
 
     When the block ends, running jobs get `grace_s` seconds to finish, and are then handed back.
-    For `lock`, see `Poll`.
+    For `lock` and `shard`, see `Poll`.
     """
     if concurrency < 1 or not kinds:
         raise Rejected(f"Can't run {concurrency} jobs of {len(kinds)} kinds. Use at least one job and one kind.")
@@ -180,7 +181,13 @@ async def running_jobs(
         if isinstance(at, Sequence) and not isinstance(at, str):
             nodes = [await stack.enter_async_context(connect(url)) for url in at]
         worker = Worker(
-            WorkerContext(at, client), kinds, concurrency=concurrency, lease_s=lease_s, name=name, lock=lock
+            WorkerContext(at, client),
+            kinds,
+            concurrency=concurrency,
+            lease_s=lease_s,
+            name=name,
+            lock=lock,
+            shard=shard,
         )
         try:
             async with background_tasks(
@@ -206,10 +213,11 @@ class Worker:
         lease_s: float,
         name: str,
         lock: str = "",
+        shard: int = 0,
     ) -> None:
         # The random part tells a restarted worker from its predecessor, whose leases it must not take for its own.
         self.name = f"{(name or f'{socket.gethostname()}:{os.getpid()}')[:128]}:{token_hex(4)}"
-        self._context, self.lock = context, lock
+        self._context, self.lock, self._shard = context, lock, shard
         self._kinds = {kind.settings.name: kind for kind in kinds}
         self._left: set[str] = set()
         """The queues whose new jobs it leaves to other workers."""
@@ -250,6 +258,16 @@ class Worker:
     def queues(self) -> Sequence[str]:
         """The queues whose jobs this worker can run."""
         return [*self._kinds]
+
+    @property
+    def left_queues(self) -> Collection[str]:
+        """The queues whose new jobs it leaves to other workers."""
+        return self._left
+
+    @property
+    def has_jobs(self) -> bool:
+        """True if it runs a job, or has a result to report."""
+        return bool(self._running or self._results)
 
     def is_nearly_idle_for(self, queue: str) -> bool:
         """Return True if this worker would take a queue's next job, and runs few others."""
@@ -329,7 +347,7 @@ class Worker:
 
     async def await_jobs_for_ever(self) -> None:
         """Cause a poll whenever this worker has room and one of its queues has jobs, until cancelled."""
-        asked = AwaitJobs([*self._kinds], WAIT_S)
+        asked = AwaitJobs([*self._kinds], WAIT_S, self._shard)
         started, empty_polls = 0, 0
         while True:
             await self._has_room.wait()
@@ -488,7 +506,7 @@ class Worker:
             queues = [name for name in queues if name not in self._left]
         return Poll(
             self.name, queues, limit, lease_ms, holding, results, is_leaving, self._polls, self.release,
-            lock=self.lock, reads=ACTIVATION_FORM,
+            lock=self.lock, reads=ACTIVATION_FORM, shard=self._shard,
         )  # fmt: skip
 
     def _start(self, jobs: Sequence[LeasedJob], *, renewed_s: float) -> None:

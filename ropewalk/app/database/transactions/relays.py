@@ -26,6 +26,10 @@ RELAY_TAG: Final = b"\xc1R"
 """The beginning of a message that its receiver passes on. No MessagePack value begins with it."""
 
 
+class PlainJob(Message, frozen=True, gc=False):
+    """The start of a job that any shard of its queue may run."""
+
+
 def owner_of_run(run_id: str, partitions: int) -> int:
     """Return the partition that sends the messages about a run."""
     return crc32(run_id.encode(errors="replace")) % partitions

@@ -98,7 +98,7 @@ async def _finished_among(node: Node, runs: Sequence[Run]) -> frozenset[Run]:
 
 
 async def _ask_all(service: Node, query: msgspec.Struct) -> set[tuple[str, int]]:
-    """Return the ids and incarnations that any partition has. A split moves work only to later partitions."""
+    """Return the ids and incarnations that any partition has. Work moves only from and to partition 0."""
     from ropewalk.coordination.jobs.routing import has_received
 
     found: set[tuple[str, int]] = set()
@@ -113,4 +113,10 @@ async def _ask_all(service: Node, query: msgspec.Struct) -> set[tuple[str, int]]
         asked.append(partition)
         if len(asked) == len(service.partitions):
             await service.refresh_topology()
+    # A shard may have returned a job to partition 0, which may have passed it on.
+    for partition in asked if len(asked) > 1 else ():
+        if not await has_received(partition, [each for each in asked if each is not partition], until_s=ends_s):
+            raise NotAccepted(f"Work is still on its way to {partition.log_name}.")
+        read = await partition.read(encode_message(query), level=STRONG)
+        found.update(msgspec.msgpack.decode(read.answer, type=list[tuple[str, int]]))
     return found

@@ -120,6 +120,11 @@ async def recovered_queue(engine: Engine, app_name: str) -> list[JobMachine]:
         mail = [Received(sender, each.command) for each in letters]
         other.machine.apply(Batch(other.applied.position, other.time_ns, (), mail, JobMachine.version))
         machines.append(cast(JobMachine, other.machine))
+        _, letters = other.mailbox.letters(
+            sender, after=first.mailbox.taken_in(log), count_max=2**31, bytes_max=2**63
+        )
+        if returned := [Received(log, each.command) for each in letters if machines[-1].is_shard]:
+            first.machine.apply(Batch(first.applied.position, first.time_ns, (), returned, JobMachine.version))
     return machines
 
 
@@ -150,16 +155,20 @@ def job_problems(
     if queue is not None:
         sent = [
             each
-            for each in _in_transit([*partitions, *senders], queue_log(app_name), messages.Command)
+            for number in range(max(machine.topology.logs for machine in queue))
+            for each in _in_transit([*partitions, *senders], log_name(app_name + SUFFIX, number), messages.Command)
             if isinstance(each, messages.Enqueue)
         ]
-        owners = {name: each for each in queue for name in each.unended_counts()}
-        counts = Counter({name: n for each in queue for name, n in each.unended_counts().items()})
+        shards = [each for each in queue if each.is_shard]
+        owners = {name: each for each in queue if not each.is_shard for name in each.unended_counts()}
+        counts = Counter({name: each.unended_counts()[name] for name, each in owners.items()})
+        counts = sum((Counter(each.unended_counts()) for each in shards), counts)
         counts += Counter(each.queue for each in sent)
         for name in _suspects(code, partitions, "job", counts):
             rows = chain(
                 (Stamped(each.arguments, each.stamp) for each in sent if each.queue == name),
                 owners.get(name, queue[0]).unended_arguments(name),
+                *(each.unended_arguments(name) for each in shards),
             )
             passed = with_progress(rows, f"Checking the runs of {name}", counts[name])
             arguments = islice(filter(None, passed), counts[name])

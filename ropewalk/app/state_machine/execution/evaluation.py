@@ -53,6 +53,7 @@ from ropewalk.app.database.transactions.history import record_versions
 from ropewalk.app.database.transactions.inbox import INBOX, ORDERED
 from ropewalk.app.database.transactions.link_gate import LinkLease
 from ropewalk.app.database.transactions.queue import due_ns_of
+from ropewalk.app.database.transactions.relays import PlainJob
 from ropewalk.app.database.transactions.seeds import with_time
 from ropewalk.app.database.transactions.transaction import CURRENT, Deferred, Parked, Transaction, too_large
 from ropewalk.app.database.transactions.unique_keys import KeyClaimed
@@ -714,6 +715,8 @@ class AppEvaluation:
         results = self.results
         results.events.extend(events)
         results.published_by.extend([cause] * len(events))
+        if shard := self._leader.applied.job_shard:
+            sent = [Message(shard.get(m.to, m.to), m.command) if type(m) is PlainJob else m for m in sent]
         results.sent.extend(sent)
         results.sent_by.extend([cause] * len(sent))
 

@@ -1,0 +1,160 @@
+"""On several nodes, a busy app's plain jobs run in the process that has enqueued them."""
+
+import asyncio
+from collections import Counter
+from contextlib import AsyncExitStack
+from dataclasses import dataclass
+from random import Random
+from types import SimpleNamespace
+
+import pytest
+
+from ropewalk import App, Refuse, open_node, this_step
+from ropewalk.app.node.local_backend import EmbeddedBackend
+from ropewalk.coordination.jobs import client, messages, shard_workers
+from ropewalk.runtime.cluster import Placement
+from ropewalk.storage.local.shared_memory import SharedMemory
+from ropewalk.testing.virtual_time import run_virtual, virtual_loop
+from tests.app.state_machine.spanning_commands.test_rerouting import network  # noqa: F401
+from tests.splitting import split
+
+
+@dataclass
+class Customer:
+    id: int
+
+
+def mailer(log, at_once=None):
+    app = App("mailer", partitions=3)
+    customers = app.table(Customer)
+
+    @app.job(at_once=at_once)
+    async def send(id: int, seconds: float, failures: int) -> int:
+        log.begun[key := this_step().key] += 1
+        log.running += 1
+        if at_once:
+            log.most_running = max(log.most_running, log.running)
+        try:
+            await asyncio.sleep(seconds)
+        finally:
+            log.running -= 1
+        if log.begun[key] <= failures:
+            raise ConnectionError
+        return id
+
+    @app.command
+    def order(id: int, seconds: float = 0, failures: int = 0) -> str:
+        customers.put(Customer(id))
+        return send.enqueue(id, seconds, failures)
+
+    @app.command
+    def cancel(id: int, job: str) -> None:
+        customers.put(Customer(id))
+        app.cancel(job)
+
+    return SimpleNamespace(**locals())
+
+
+class Cluster:
+    """Nodes on one shared memory, which the test can stop and start."""
+
+    def __init__(self):
+        self.log = SimpleNamespace(begun=Counter(), running=0, most_running=0)
+        self.shared, self.nodes = SharedMemory(), []
+
+    async def start(self, **options):
+        m, stack = mailer(self.log, **options), AsyncExitStack()
+        opening = open_node(
+            m.app.service(), self.shared.engine(), clock_ns=virtual_loop().now_ns, check=False, placement=Placement()
+        )
+        m.node, m.stop = await stack.enter_async_context(opening), stack.aclose
+        stack.enter_context(m.app.using_backend(EmbeddedBackend(m.node)))
+        self.nodes.append(m)
+        return m
+
+    async def depth(self):
+        [queue] = await client.read(self.nodes[-1].node, messages.ListQueues(), list[messages.QueueView])
+        return queue
+
+
+def on_a_sharded_cluster(test, monkeypatch):
+    async def main():
+        cluster = Cluster()
+        try:
+            for _ in range(3):
+                m = await cluster.start()
+            await asyncio.sleep(12)
+            assert len(m.node.companions["mailer-jobs"].partitions) == 1
+            await asyncio.gather(*(m.order.call(number) for number in range(30)))
+            await asyncio.sleep(20)
+            assert len(m.node.companions["mailer-jobs"].partitions) == 4
+            async with asyncio.timeout(600):
+                await test(cluster, m)
+        finally:
+            for each in reversed(cluster.nodes):
+                await each.stop()
+
+    monkeypatch.setattr(shard_workers, "SHARDS_FROM_JOBS_A_SECOND", 10)
+    run_virtual(main())
+
+
+async def partition_of(m, id_):
+    return (await client.read(m.node, messages.GetJob(id_), messages.JobView | None)).number % 64
+
+
+def test_jobs_run_in_shards_and_are_awaited_listed_paused_and_cancelled(monkeypatch):
+    async def test(cluster, m):
+        now_s, began_s = virtual_loop().time, virtual_loop().time()
+        ids = [await m.order.call(number, 1, number % 2) for number in range(12)]
+        assert [await m.send.run_with_id(each).result() for each in ids] == [*range(12)]
+        assert now_s() - began_s < 4.5
+        assert {await partition_of(m, each) for each in ids[1::2]} == {0}
+        assert len({await partition_of(m, each) for each in ids[::2]} - {0}) >= 2
+        page = await client.read(m.node, messages.ListJobs("send"), messages.JobPage)
+        assert len(page.items) == (await cluster.depth()).done == 42
+
+        slow = await m.order.call(1, 100)
+        await m.cancel.call(2, slow)
+        with pytest.raises(Refuse, match="cancelled"):
+            await m.send.run_with_id(slow).result()
+
+        await client.submit(m.node, messages.PauseQueue("send"))
+        ids = [await m.order.call(number) for number in range(6)]
+        await asyncio.sleep(5)
+        assert ((await cluster.depth()).waiting, cluster.log.begun.keys() & ids) == (6, set())
+        await client.submit(m.node, messages.PauseQueue("send", is_paused=False))
+        assert [await m.send.run_with_id(each).result() for each in ids] == [*range(6)]
+
+    on_a_sharded_cluster(test, monkeypatch)
+
+
+@pytest.mark.usefixtures("network")
+@pytest.mark.parametrize("seed", range(2))
+def test_each_job_ends_once_through_a_split_and_a_rolling_deploy_that_adds_a_limit(seed, monkeypatch):
+    async def test(cluster, m):
+        draw, ids = Random(seed), {}
+
+        async def order_until(done):
+            while not done():
+                number = draw.randrange(100)
+                ordering = cluster.nodes[-1].order.using(deadline_s=60)
+                ids[await ordering.call(number, draw.choice([0, 0.1, 0.5]), draw.choice([0, 0, 1]))] = number
+                await asyncio.sleep(0.3)
+
+        async def change():
+            await split(m.node, partitions=4)
+            for old in cluster.nodes[:3]:
+                await cluster.start(at_once=2)
+                await asyncio.sleep(3)
+                await old.stop()
+
+        changing = asyncio.ensure_future(change())
+        await order_until(changing.done)
+        await changing
+        await asyncio.sleep(5)
+        new, cluster.log.most_running = cluster.nodes[-1], 0
+        ids |= dict(zip(await asyncio.gather(*(new.order.call(n, 1) for n in range(12))), range(12), strict=True))
+        assert {each: await new.send.run_with_id(each).result() for each in ids} == ids
+        assert ((await cluster.depth()).done, cluster.log.most_running) == (30 + len(ids), 2)
+
+    on_a_sharded_cluster(test, monkeypatch)
