@@ -129,10 +129,11 @@ async def _round(
         return [_read(each, clock) for each in everything]
 
     metrics, idle = sum((each.metrics() for each in own), Counter[str]()), read()
-    # The first checkpoint stores what earlier rounds have left, and the second as many calls as are measured.
-    clock.request_checkpoints()
     for deployment, reading in zip(everything, idle, strict=True):
         _start(deployment, clock, load, reading)
+    await run(load.warm_up - 0.4)
+    # The first checkpoint stores what came before, and the second as many calls as are measured.
+    clock.request_checkpoints()
     await run(0.4)
     first = read()
     await run(0.6)

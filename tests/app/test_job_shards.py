@@ -9,14 +9,18 @@ from types import SimpleNamespace
 
 import pytest
 
-from ropewalk import App, Refuse, open_node, this_step
+from ropewalk import App, Refuse, open_engine, open_node, this_step
 from ropewalk.app.node.local_backend import EmbeddedBackend
 from ropewalk.coordination.jobs import client, messages, shard_workers
+from ropewalk.errors import OutcomeUnknown, Rejected
+from ropewalk.http import serving
 from ropewalk.runtime.cluster import Placement
 from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.app.state_machine.spanning_commands.test_rerouting import network  # noqa: F401
+from tests.coordination.jobs.test_operating import command
 from tests.splitting import split
+from tests.waiting import until
 
 
 @dataclass
@@ -158,3 +162,32 @@ def test_each_job_ends_once_through_a_split_and_a_rolling_deploy_that_adds_a_lim
         assert ((await cluster.depth()).done, cluster.log.most_running) == (30 + len(ids), 2)
 
     on_a_sharded_cluster(test, monkeypatch)
+
+
+def test_a_backup_restores_the_jobs_of_shards_paused_and_a_deploy_is_checked_against_them(tmp_path):
+    log, restored = SimpleNamespace(begun=Counter(), running=0, most_running=0), f"sqlite:{tmp_path}/restored"
+
+    async def main():
+        m, without_job = mailer(log), App("mailer", partitions=3)
+        without_job.table(Customer)
+        async with open_node(m.app.service(), open_engine(f"sqlite:{tmp_path}/data")) as node, serving(node) as url:
+            with m.app.using_backend(EmbeddedBackend(node)):
+                await client.submit(node, messages.AddShards(2))
+                await until(lambda: all(each.partition.machine.job_shard for each in node.local_replicas))
+                id_ = await m.order.call(7, 3)
+                await until(lambda: log.running)
+                await command("backup", tmp_path / "backup", "--url", url)
+                assert await partition_of(SimpleNamespace(node=node), id_)
+        await command("restore", tmp_path / "backup", "--engine", restored)
+        with pytest.raises(Rejected, match="Runs of the job send wait"):
+            async with without_job.open(restored):
+                pass
+        async with m.app.open(restored):
+            with pytest.raises(OutcomeUnknown):
+                await m.send.run_with_id(id_).result(timeout_s=0.5)
+        assert log.begun[id_] == 1
+        await command("resume", "--engine", restored)
+        async with m.app.open(restored):
+            assert await m.send.run_with_id(id_).result(timeout_s=60) == 7
+
+    asyncio.run(main())

@@ -23,6 +23,7 @@ from ropewalk.app.state_machine.followed_tables.messages import is_linked, store
 from ropewalk.app.state_machine.state import AppState
 from ropewalk.cli_toolkit.app_option import app_option
 from ropewalk.coordination.jobs.messages import ListQueues, ListSchedules, PauseQueue, QueueView, ScheduleView
+from ropewalk.coordination.jobs.routing import merged_queues
 from ropewalk.coordination.jobs.service import queue_service
 from ropewalk.coordination.workflows.messages import HoldTimeouts, Listed, ListRuns
 from ropewalk.coordination.workflows.service import journal_service
@@ -254,19 +255,20 @@ async def _append(engine: Engine, place: PartitionId, partition: Partition, resu
 
 async def _jobs(owner: str, engine: Engine, time_ns: int, *, pauses: bool) -> list[PendingJobs]:
     """List or pause the active queues of all partitions."""
-    service, jobs = queue_service(owner), []
+    service, active, shards = queue_service(owner), list[QueueView](), list[int]()
     for number, machine in enumerate(await recovered_queue(engine, owner)):
         if number and machine.topology.is_splitting:
             continue  # Partition 0 still serves this queue.
         views = decode_value(machine.read(encode_message(ListQueues(time_ns))), list[QueueView])
         queues = [each for each in views if not each.is_paused]
-        jobs += [PendingJobs(owner, each.name, each.running, each.waiting, each.delayed) for each in queues]
+        active += queues
+        shards += [number] * machine.is_shard
         if pauses:
             # A queue that was just split off may still be on its way to its partition.
             mail = await _undelivered(service, engine, number) if number else []
             commands = [PauseQueue(each.name) for each in queues]
             await _write(service, await engine.open(service.name, number), commands, number=number, mail=mail)
-    return jobs
+    return [PendingJobs(owner, q.name, q.running, q.waiting, q.delayed) for q in merged_queues(active, shards)]
 
 
 async def _schedules(owner: str, engine: Engine) -> list[ActiveSchedule]:

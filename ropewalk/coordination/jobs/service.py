@@ -9,14 +9,23 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Sequence
 from contextlib import suppress
-from typing import Final
+from typing import Final, cast
 
 import msgspec
 from msgspec.structs import replace
 
 from ropewalk.coordination.jobs import messages
 from ropewalk.coordination.jobs.archive_gate import held_job_findings, release_archived
-from ropewalk.coordination.jobs.client import AWAIT_JOBS, POLL, SUFFIX, firing_delay_ns, read, submit, with_moved_job
+from ropewalk.coordination.jobs.client import (
+    AWAIT_JOBS,
+    POLL,
+    SUFFIX,
+    firing_delay_ns,
+    read,
+    router_of,
+    submit,
+    with_moved_job,
+)
 from ropewalk.coordination.jobs.inventory import retained_jobs
 from ropewalk.coordination.jobs.leader_throttle import throttle_leader
 from ropewalk.coordination.jobs.limits import JOBS_AT_ONCE_MAX
@@ -81,6 +90,8 @@ QUEUE_FEEDERS: Final = ExtensionKey[Sequence[Callable[[Node], Coroutine[object, 
 
 _SIZES: Final = StoreSizes(compacted_per_byte=2)
 """Compacting a backlog must not take much from the rate of jobs."""
+
+_VIEWS: Final = msgspec.msgpack.Decoder(list[messages.QueueView])
 
 _BUSY_LOAD: Final = 0.75
 """The `Linger.load` from which a leader leaves jobs to others: about 60% of a core."""
@@ -172,26 +183,35 @@ async def _measure_and_work(node: Node, own: Node) -> None:
     with (
         node.cluster.attention.watching(lambda: held_job_findings(own)),
         JOB_QUEUES.reporting(
-            node.name, lambda: [*{each[0]: each for each in (*fetched, *_local_depths(own))}.values()]
+            node.name, lambda: [*{each[0]: each for each in (*_local_depths(own), *fetched)}.values()]
         ),
     ):
-        async with background_tasks(_fetch_depths(own, fetched)):
+        async with background_tasks(_fetch_depths(node, own, fetched)):
             await _work(node, own)
             await asyncio.Event().wait()
 
 
-async def _fetch_depths(own: Node, fetched: list[QueueDepth]) -> None:
-    """Keep `fetched` up to date for the partitions without a replica here. One worker does so for each."""
+async def _fetch_depths(node: Node, own: Node, fetched: list[QueueDepth]) -> None:
+    """Keep `fetched` up to date for the partitions without a replica here. One worker does so for each.
+
+    With shards, the worker that has partition 0 adds up all partitions.
+    """
     worker = own.cluster.worker
     while any(isinstance(each, PlacedPartition) for each in own.partitions):
-        depths = []
-        for number, queue in enumerate([*own.partitions]):
+        depths, router = [], router_of(node)
+        with suppress(RopewalkError):
+            if len(own.partitions) > 1:
+                await router.split_state(0, ANY_STALENESS)
+            if router.shards and (worker is None or worker.owns(own.name, 0)):
+                query = messages.ListQueues(now_ns := own.replicas[0].clock_ns())
+                depths = _depths(await router.read(query, list[messages.QueueView], ANY_STALENESS), now_ns)
+        for number, queue in enumerate(() if router.shards else [*own.partitions]):
             is_remote = isinstance(queue, PlacedPartition) and queue.local is None
             if is_remote and (worker is None or worker.owns(own.name, number)):
                 now_ns = own.replicas[number].clock_ns()
                 with suppress(RopewalkError):
                     listed = await queue.read(encode_message(messages.ListQueues(now_ns)), level=ANY_STALENESS)
-                    depths += _depths(listed.answer, now_ns)
+                    depths += _depths(_VIEWS.decode(listed.answer), now_ns)
         fetched[:] = depths
         await asyncio.sleep(_FETCH_S)
 
@@ -199,13 +219,13 @@ async def _fetch_depths(own: Node, fetched: list[QueueDepth]) -> None:
 def _local_depths(own: Node) -> list[QueueDepth]:
     depths = []
     for local in own.local_replicas:
-        now_ns = local.clock_ns()
-        depths += _depths(local.partition.machine.read(encode_message(messages.ListQueues(now_ns))), now_ns)
+        if not (machine := cast(JobMachine, local.partition.machine)).is_shard:
+            now_ns = local.clock_ns()
+            depths += _depths(_VIEWS.decode(machine.read(encode_message(messages.ListQueues(now_ns)))), now_ns)
     return depths
 
 
-def _depths(answer: bytes, now_ns: int) -> list[QueueDepth]:
-    views = msgspec.msgpack.decode(answer, type=list[messages.QueueView])
+def _depths(views: Sequence[messages.QueueView], now_ns: int) -> list[QueueDepth]:
     return [
         QueueDepth(
             each.name,

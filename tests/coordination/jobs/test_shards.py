@@ -1,6 +1,7 @@
 """Jobs in shards end once, and keep the limits, pauses and cancellations of one queue, however late the mail is."""
 
 from collections import Counter, defaultdict, deque
+from pathlib import Path
 from random import Random
 
 import pytest
@@ -23,6 +24,7 @@ class Queues:
     def __init__(self):
         self.machines = [JobMachine("jobs", OrderedStore(), number) for number in range(4)]
         self.mail, self.held = defaultdict(deque), [[] for _ in self.machines]
+        self.records = []
         self.time_ns, self.ends = 1_700_000_000 * S, Counter()
         self.submit(m.Define([MAIL], []))
         assert self.submit(m.AddShards(2)) == m.Changed(2)
@@ -30,7 +32,8 @@ class Queues:
 
     def write(self, number, requests=(), mail=()):
         requests = [Request(NO_ID, encode(each)) for each in requests]
-        outcome = self.machines[number].apply(Batch(1, self.time_ns, requests, mail, JobMachine.version))
+        self.records.append((number, batch := Batch(1, self.time_ns, requests, mail, JobMachine.version)))
+        outcome = self.machines[number].apply(batch)
         assert not outcome.failures
         self.machines[number].check()
         for each in outcome.sent:
@@ -131,8 +134,8 @@ def test_a_queue_that_needs_an_order_leaves_the_shards(cause):
     assert q.poll(0) == (["waiting"] if cause == "limit" else [])
 
 
-@pytest.mark.parametrize("seed", range(40))
-def test_generated_histories_keep_all_promises(seed):
+def checked_history(seed):
+    """Apply random commands and deliveries, check the promises, and return the partitions."""
     draw, q, ids, cancelled, forgotten, at_once = Random(seed), Queues(), [], set(), set(), 0
     outcomes = [None, None, m.AttemptOutcome.DONE, m.AttemptOutcome.FAILED, m.AttemptOutcome.RELEASED]
 
@@ -190,3 +193,24 @@ def test_generated_histories_keep_all_promises(seed):
         else:
             assert (len(states), q.ends[id_]) == (1, 1), id_
             assert states == ["cancelled" if id_ in cancelled else "done"] or id_ in cancelled & may_be_done, id_
+    return q
+
+
+@pytest.mark.parametrize("seed", range(40))
+def test_generated_histories_keep_all_promises(seed):
+    assert checked_history(seed).ends
+
+
+def sample() -> bytes:
+    """Return `stored/shards.msgpack`."""
+    q = checked_history(4)
+    return encode((q.records, [each.digest() for each in q.machines]))
+
+
+def test_the_stored_sample_gives_the_same_state():
+    stored = (Path(__file__).parent / "stored/shards.msgpack").read_bytes()
+    records, digests = decode(stored, type=tuple[list[tuple[int, Batch]], list[bytes]])
+    machines = [JobMachine("jobs", OrderedStore(), number) for number in range(4)]
+    for number, batch in records:
+        machines[number].apply(batch)
+    assert [each.digest() for each in machines] == digests
