@@ -314,6 +314,9 @@ class JobMachine(StoreMachine, ReportingMachine):
         self._catalog, self._held = msgspec.msgpack.decode(parts["catalog"], type=Catalog), {}
         for id_, lease in self._catalog.leases.items():
             self._held.setdefault(lease.worker, {})[id_] = None
+        if sharding := self._catalog.sharding:
+            for queue in self._catalog.queues.values():
+                queue.is_gathering = sharding.gathers(queue, self._place.partition)
         self._split = msgspec.msgpack.decode(parts["split"], type=SplitState) if "split" in parts else SplitState()
         self._note_topology()
 

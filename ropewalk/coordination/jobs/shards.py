@@ -158,7 +158,7 @@ class ShardTransitions(SplitTransitions):
                     awaited[1].remove(shard)
                     if not awaited[1]:
                         del self._sharding.draining[name]
-                        self._queue(name).is_gathering = msgspec.UNSET
+                        self._queue(name)
             case _Offered(_, name) if self._is_shard:
                 self._sharding.offered.pop(name, None)
             case _Offered(shard, name):
@@ -202,7 +202,13 @@ class ShardTransitions(SplitTransitions):
         else:
             # Also if it is to be returned: a cancellation that has overtaken it must find it here.
             super()._schedule(job, 0)
-            self._queue(job.queue).is_gathering = job.queue not in self._sharding.local or msgspec.UNSET
+
+    def _queue(self, name: str) -> Queue:
+        """Return a queue that is about to change, with `is_gathering` up to date."""
+        queue = super()._queue(name)
+        if sharding := self._catalog.sharding:
+            queue.is_gathering = sharding.gathers(queue, self._place.partition)
+        return queue
 
     def _relay(self, partition: int, command: messages.Command) -> None:
         # A shard gets its settings and its cancellations as mail, and has none of the jobs of workflows.
@@ -219,9 +225,8 @@ class ShardTransitions(SplitTransitions):
         sharding.draining = {name: each for name, each in sharding.draining.items() if name not in local}
         for name in leaving if self._shards else ():
             sharding.draining[name] = sharding.serial, self._shards
-        for name, queue in [*queues.items()]:
-            is_gathering = name in sharding.draining and queue.settings is not None and queue.settings.has_limits
-            self._queue(name).is_gathering = is_gathering or msgspec.UNSET
+        for name in [*queues]:
+            self._queue(name)
         settings = [cast(QueueSettings, queues[name].settings) for name in local]
         releases = self._catalog.releases or None
         for shard in self._shards:
@@ -272,8 +277,8 @@ class ShardTransitions(SplitTransitions):
         for settings in announcement.local:
             self._queue(settings.name).settings = settings
         for name in [*catalog.queues]:
-            queue = self._queue(name)
-            queue.is_paused, queue.is_gathering = False, name not in sharding.local or msgspec.UNSET
+            # A restore pauses each partition, and only partition 0 is resumed.
+            self._queue(name).is_paused = False
 
     def _return_waiting(self) -> None:
         sharding, shard = self._sharding, self._place.partition

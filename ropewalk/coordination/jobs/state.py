@@ -131,7 +131,7 @@ class Lane(msgspec.Struct, array_like=True):
         _count_start(self.starts, settings.rate_period_ns, now_ns)
 
 
-class Queue(msgspec.Struct):
+class Queue(msgspec.Struct, dict=True):
     """A queue. Its jobs are leased only while it has `settings`.
 
     `arrivals` has the time at which each waiting job became due. `served` orders queues of equal priority. `held`
@@ -156,8 +156,8 @@ class Queue(msgspec.Struct):
     """While the total rate is used up: the time of the timer that ends the wait."""
     forgotten_until_ns: int | msgspec.UnsetType = msgspec.UNSET
     """The time until which the id of one of its forgotten jobs stays used."""
-    is_gathering: bool | msgspec.UnsetType = msgspec.UNSET
-    """True while it starts no job here, since its jobs are to leave the `shards`."""
+    is_gathering = False
+    """See `Sharding.gathers`. It is not stored: a 16th field would lengthen the map's header, also in a replay."""
 
     @classmethod
     def named(cls, name: str) -> "Queue":
@@ -219,6 +219,12 @@ class Sharding(msgspec.Struct):
     has_priorities: bool = False
     draining: dict[str, tuple[int, list[int]]] = {}
     offered: dict[str, list[int]] = {}
+
+    def gathers(self, queue: Queue, partition: int) -> bool:
+        """Return True if a queue may start no job in a partition, since its jobs are to leave the shards."""
+        if partition:
+            return queue.name not in self.local
+        return queue.name in self.draining and queue.settings is not None and queue.settings.has_limits
 
 
 class Catalog(msgspec.Struct):

@@ -134,7 +134,7 @@ def test_a_queue_that_needs_an_order_leaves_the_shards(cause):
     assert q.poll(0) == (["waiting"] if cause == "limit" else [])
 
 
-def checked_history(seed):
+def checked_history(seed, steps=300):
     """Apply random commands and deliveries, check the promises, and return the partitions."""
     draw, q, ids, cancelled, forgotten, at_once = Random(seed), Queues(), [], set(), set(), 0
     outcomes = [None, None, m.AttemptOutcome.DONE, m.AttemptOutcome.FAILED, m.AttemptOutcome.RELEASED]
@@ -146,7 +146,7 @@ def checked_history(seed):
         if started and at_once and number == 0:
             assert q.depth().running <= at_once
 
-    for step in range(300):
+    for step in range(steps):
         q.time_ns += draw.choice([0, 0, S // 10, S, 20 * S * (draw.random() < 0.2)])
         match draw.choices(["job", "mail", "poll", "cancel", "define", "pause", "restart"], [8, 16, 8, 2, 1, 1, 1])[
             0
@@ -203,7 +203,7 @@ def test_generated_histories_keep_all_promises(seed):
 
 def sample() -> bytes:
     """Return `stored/shards.msgpack`."""
-    q = checked_history(4)
+    q = checked_history(4, steps=120)
     return encode((q.records, [each.digest() for each in q.machines]))
 
 
