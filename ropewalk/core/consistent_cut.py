@@ -109,7 +109,15 @@ def _is_ahead(log: str, cut: Mapping[str, Reached]) -> bool:
         number = accepted >> ANCHOR_BITS if sender.startswith(ANCHORS) else accepted
         if source and number > (source.events if sender.startswith(EVENTS) else source.mail.sent.get(log, 0)):
             return True
+    if any(_is_later_companion_log(to, log, cut) for to in mail.sent.keys() - cut.keys()):
+        return True
     return any(to in cut and settled > cut[to].mail.accepted.get(log, 0) for to, settled in mail.settled.items())
+
+
+def _is_later_companion_log(log: str, sender: str, cut: Mapping[str, Reached]) -> bool:
+    """Return True for a log that the sender's companion has added after the cut. No message has told the sender."""
+    service, own = log.rpartition("/")[0], sender.rpartition("/")[0]
+    return service.startswith(f"{own}-") and log_name(service, 0) in cut and log not in known_logs(cut)
 
 
 def _differences(cut: Mapping[str, Reached]) -> Iterator[str]:

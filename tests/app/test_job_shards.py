@@ -11,7 +11,11 @@ import pytest
 
 from ropewalk import App, Refuse, open_engine, open_node, this_step
 from ropewalk.app.node.local_backend import EmbeddedBackend
-from ropewalk.coordination.jobs import client, messages, shard_workers
+from ropewalk.app.node.preflight.cluster import AppDeployRules
+from ropewalk.coordination.jobs import client, messages
+from ropewalk.coordination.jobs.worker import CONCURRENCY
+from ropewalk.core.mailbox import Retention
+from ropewalk.core.pausable import run_to_end
 from ropewalk.errors import OutcomeUnknown, Rejected
 from ropewalk.http import serving
 from ropewalk.runtime.cluster import Placement
@@ -22,6 +26,8 @@ from tests.coordination.jobs.test_operating import command
 from tests.splitting import split
 from tests.waiting import until
 
+REQUEST_IDS_S = 60
+
 
 @dataclass
 class Customer:
@@ -31,13 +37,13 @@ class Customer:
 def mailer(log, at_once=None):
     app = App("mailer", partitions=3)
     customers = app.table(Customer)
+    app.code.shards_from_rate = 10
 
     @app.job(at_once=at_once)
     async def send(id: int, seconds: float, failures: int) -> int:
         log.begun[key := this_step().key] += 1
         log.running += 1
-        if at_once:
-            log.most_running = max(log.most_running, log.running)
+        log.most_running = max(log.most_running, log.running)
         try:
             await asyncio.sleep(seconds)
         finally:
@@ -56,6 +62,11 @@ def mailer(log, at_once=None):
         customers.put(Customer(id))
         app.cancel(job)
 
+    @app.command(unique_key=True)
+    def import_customer(id: int) -> str:
+        customers.put(Customer(id))
+        return send.enqueue(0, 0, 0)
+
     return SimpleNamespace(**locals())
 
 
@@ -69,7 +80,12 @@ class Cluster:
     async def start(self, **options):
         m, stack = mailer(self.log, **options), AsyncExitStack()
         opening = open_node(
-            m.app.service(), self.shared.engine(), clock_ns=virtual_loop().now_ns, check=False, placement=Placement()
+            m.app.service(),
+            self.shared.engine(),
+            clock_ns=virtual_loop().now_ns,
+            check=False,
+            placement=Placement(),
+            request_ids=Retention(period_ns=REQUEST_IDS_S * 10**9),
         )
         m.node, m.stop = await stack.enter_async_context(opening), stack.aclose
         stack.enter_context(m.app.using_backend(EmbeddedBackend(m.node)))
@@ -81,7 +97,7 @@ class Cluster:
         return queue
 
 
-def on_a_sharded_cluster(test, monkeypatch):
+def on_a_sharded_cluster(test):
     async def main():
         cluster = Cluster()
         try:
@@ -92,21 +108,20 @@ def on_a_sharded_cluster(test, monkeypatch):
             await asyncio.gather(*(m.order.call(number) for number in range(30)))
             await asyncio.sleep(20)
             assert len(m.node.companions["mailer-jobs"].partitions) == 4
-            async with asyncio.timeout(600):
+            async with asyncio.timeout(3_000):
                 await test(cluster, m)
         finally:
             for each in reversed(cluster.nodes):
                 await each.stop()
 
-    monkeypatch.setattr(shard_workers, "SHARDS_FROM_JOBS_A_SECOND", 10)
     run_virtual(main())
 
 
 async def partition_of(m, id_):
-    return (await client.read(m.node, messages.GetJob(id_), messages.JobView | None)).number % 64
+    return (await client.read(m.node, messages.GetJob(id_), messages.JobView | None)).shard
 
 
-def test_jobs_run_in_shards_and_are_awaited_listed_paused_and_cancelled(monkeypatch):
+def test_jobs_run_in_shards_and_are_awaited_listed_paused_and_cancelled():
     async def test(cluster, m):
         now_s, began_s = virtual_loop().time, virtual_loop().time()
         ids = [await m.order.call(number, 1, number % 2) for number in range(12)]
@@ -122,6 +137,8 @@ def test_jobs_run_in_shards_and_are_awaited_listed_paused_and_cancelled(monkeypa
         with pytest.raises(Refuse, match="cancelled"):
             await m.send.run_with_id(slow).result()
 
+        assert await partition_of(m, slow)
+
         await client.submit(m.node, messages.PauseQueue("send"))
         ids = [await m.order.call(number) for number in range(6)]
         await asyncio.sleep(5)
@@ -129,12 +146,61 @@ def test_jobs_run_in_shards_and_are_awaited_listed_paused_and_cancelled(monkeypa
         await client.submit(m.node, messages.PauseQueue("send", is_paused=False))
         assert [await m.send.run_with_id(each).result() for each in ids] == [*range(6)]
 
-    on_a_sharded_cluster(test, monkeypatch)
+    on_a_sharded_cluster(test)
+
+
+@pytest.mark.usefixtures("network")
+def test_a_job_whose_id_can_come_again_runs_once():
+    async def test(cluster, m):
+        ids = set()
+        for number in range(4):
+            ids.add(await m.import_customer.using(key="row 7").call(number))
+            await asyncio.sleep(2 * REQUEST_IDS_S)
+            # A partition forgets old replies when it stores a new one.
+            await asyncio.gather(*(m.order.call(each) for each in range(9)))
+        assert [cluster.log.begun[each] for each in ids] == [1]
+
+    on_a_sharded_cluster(test)
+
+
+@pytest.mark.usefixtures("network")
+def test_a_node_runs_no_more_jobs_at_once_with_a_shard_and_starts_urgent_ones_first():
+    async def test(cluster, m):
+        ids = await asyncio.gather(*(m.order.call(number, 10 + number / 100) for number in range(700)))
+        await asyncio.sleep(5)
+        assert cluster.log.most_running == 3 * CONCURRENCY
+        urgent = await m.send.using(priority=1).start(0, 0, 0)
+        for each in [urgent.id, *ids]:
+            await m.send.run_with_id(each).result()
+        assert cluster.log.most_running == 3 * CONCURRENCY
+        assert [*cluster.log.begun].index(urgent.id) == 30 + 3 * CONCURRENCY
+
+    on_a_sharded_cluster(test)
+
+
+def test_a_running_nodes_deploy_check_sees_the_jobs_in_shards_of_which_it_has_no_replica():
+    async def test(cluster, m):
+        without_job = App("mailer", partitions=3)
+        without_job.table(Customer)
+        rules = AppDeployRules(without_job.code)
+        replicas = {each.log_name: each.partition for each in m.node.local_replicas}
+
+        async def refusal():
+            await asyncio.sleep(2)
+            copies = await rules.absent_partitions(replicas, cluster.shared.engine())
+            return run_to_end(rules.refusal({**replicas, **copies}))
+
+        assert await refusal() == ""
+        id_ = await m.order.call(1, 100)
+        assert "Runs of the job send wait" in await refusal()
+        assert await partition_of(m, id_)
+
+    on_a_sharded_cluster(test)
 
 
 @pytest.mark.usefixtures("network")
 @pytest.mark.parametrize("seed", range(2))
-def test_each_job_ends_once_through_a_split_and_a_rolling_deploy_that_adds_a_limit(seed, monkeypatch):
+def test_each_job_ends_once_through_a_split_and_a_rolling_deploy_that_adds_a_limit(seed):
     async def test(cluster, m):
         draw, ids = Random(seed), {}
 
@@ -161,7 +227,7 @@ def test_each_job_ends_once_through_a_split_and_a_rolling_deploy_that_adds_a_lim
         assert {each: await new.send.run_with_id(each).result() for each in ids} == ids
         assert ((await cluster.depth()).done, cluster.log.most_running) == (30 + len(ids), 2)
 
-    on_a_sharded_cluster(test, monkeypatch)
+    on_a_sharded_cluster(test)
 
 
 def test_a_backup_restores_the_jobs_of_shards_paused_and_a_deploy_is_checked_against_them(tmp_path):
@@ -173,7 +239,7 @@ def test_a_backup_restores_the_jobs_of_shards_paused_and_a_deploy_is_checked_aga
         async with open_node(m.app.service(), open_engine(f"sqlite:{tmp_path}/data")) as node, serving(node) as url:
             with m.app.using_backend(EmbeddedBackend(node)):
                 await client.submit(node, messages.AddShards(2))
-                await until(lambda: all(each.partition.machine.job_shard for each in node.local_replicas))
+                await until(lambda: all(each.partition.machine.route_jobs for each in node.local_replicas))
                 id_ = await m.order.call(7, 3)
                 await until(lambda: log.running)
                 await command("backup", tmp_path / "backup", "--url", url)

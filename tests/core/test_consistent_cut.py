@@ -3,7 +3,7 @@
 import pytest
 
 from ropewalk.core.chain import Position
-from ropewalk.core.consistent_cut import Reached, check_cut
+from ropewalk.core.consistent_cut import Reached, check_cut, is_closed
 from ropewalk.core.mailbox import MailCounts
 from ropewalk.errors import Damaged
 
@@ -28,3 +28,10 @@ def test_a_receiver_that_is_ahead_of_its_sender_is_noticed() -> None:
 def test_a_sender_that_has_forgotten_what_its_receiver_lacks_is_noticed() -> None:
     with pytest.raises(Damaged, match="bank/0 has removed 2 messages to bank/1, which has received only 1"):
         check_cut(cut(sent=3, settled=2, accepted=1))
+
+
+@pytest.mark.parametrize("logs", [0, 3])
+def test_a_cut_is_closed_only_if_a_companion_knows_the_log_to_which_its_app_has_sent(logs: int) -> None:
+    app = Reached(Position(5), MailCounts({}, {"shop-jobs/2": 1}, {}))
+    queue = Reached(Position(7), MailCounts({}, {}, {}), logs=logs)
+    assert is_closed({"shop/0": app, "shop-jobs/0": queue}) == bool(logs)

@@ -19,10 +19,11 @@ import click
 
 from benchmarks import commits
 from tests import patient_httpx as httpx
-from tests.rolling_upgrade import echoes, letters, orders, orders_client, tallies, trips, wallets
+from tests.rolling_upgrade import echoes, letters, orders, orders_client, parcels, tallies, trips, wallets
 from tests.rolling_upgrade.cluster import NODES, RETRYABLE, TIMEOUT_S, Cluster
 from tests.rolling_upgrade.neighbour_workloads import Echoes, Trips
 from tests.rolling_upgrade.orders_workload import Orders
+from tests.rolling_upgrade.parcels_workload import Parcels
 from tests.rolling_upgrade.system_workloads import Checkouts, InstantPayments
 from tests.rolling_upgrade.workloads import DeadLetters, Payments, Tallies, Transfers, Wallets
 from tests.waiting import pause_up_to, until
@@ -36,6 +37,7 @@ WORKLOADS = {
     "echoes": Echoes,
     "trips": Trips,
     "letters": DeadLetters,
+    "parcels": Parcels,
     "instant": InstantPayments,
     "checkouts": Checkouts,
 }
@@ -155,7 +157,7 @@ async def check(cluster, load):
 
 async def run(name, old_tree, partitions, calls, rate, drains):
     folder = Path(tempfile.mkdtemp(prefix="ropewalk-upgrade-"))
-    for module in (tallies, wallets, orders, orders_client, echoes, trips, letters):
+    for module in (tallies, wallets, orders, orders_client, echoes, trips, letters, parcels):
         shutil.copy(module.__file__, folder)
     click.echo(f"{name}: after a failure, the logs stay in {folder}.")
     arguments = WORKLOADS[name].command.format(partitions=partitions).split()

@@ -76,6 +76,10 @@ class StampedCall(SeededCall, frozen=True, gc=False):
     stamp: bytes = b""
 
 
+class NewCall(StampedCall, frozen=True, gc=False):
+    """A request whose seed has the epoch of its key, so that no command in this data has had it before."""
+
+
 class LeasedCall(Call, frozen=True, gc=False):
     """A worker's command on its way to a node, with its `lease` as text: see `calls.migrated_attempts`."""
 

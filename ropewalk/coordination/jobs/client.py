@@ -119,20 +119,13 @@ async def await_end(
         job: JobView | None = await router.read(messages.GetJob(id_, queue), JobView | None, STRONG)
         if job is None or job.state.has_ended or not wait_s:
             return job
-        # A job's number ends with its partition.
-        shard = own if (own := job.number % QUEUE_PARTITIONS_MAX) in router.shards and not _is_early(job) else 0
-        if (shard or router.number_of(job.queue)) == number:
+        if (job.shard or router.number_of(job.queue)) == number:
             now_s = asyncio.get_running_loop().time
             ends_s, has_moved = now_s() + wait_s, False
             with suppress(NotAccepted):
                 has_moved = (await watch.event(deadline_s=wait_s)).event.kind == "job_moved"
             wait_s = max(0.0, ends_s - now_s()) if has_moved else 0.0
-    return await await_end(node, id_, wait_s=wait_s, queue=job.queue, shard=shard)
-
-
-def _is_early(job: JobView) -> bool:
-    """Return True for a job from before the queue had several partitions, whose number is a plain count."""
-    return job.number < 2**40
+    return await await_end(node, id_, wait_s=wait_s, queue=job.queue, shard=job.shard)
 
 
 async def with_moved_job(node: Node, view: messages.ScheduleView, level: ReadLevel = STRONG) -> messages.ScheduleView:

@@ -8,7 +8,7 @@ Checked by: tests/coordination/jobs/test_machine.py
 """
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple, cast
 
 import msgspec
@@ -32,7 +32,6 @@ from ropewalk.coordination.jobs.messages import (
     Stamped,
     shards_in,
 )
-from ropewalk.coordination.jobs.owners import WORKFLOW_QUEUES
 from ropewalk.coordination.jobs.releases import Releases
 from ropewalk.coordination.jobs.shards import SHARD_TAG, ShardTransitions, next_return_ns
 from ropewalk.coordination.jobs.splits import MAIL_TAG, SplitTransitions, begin_split
@@ -97,7 +96,9 @@ class JobMachine(StoreMachine, ReportingMachine):
         self._catalog = Catalog()
         self._held: Held = {}
         self._replies_unsaved = 0
-        self._place, self._split = PartitionId(name, partition), SplitState()
+        self.plain_starts = 0
+        """How many jobs this replica has got from commands without a key, a delay or a limit. It is not stored."""
+        self.place, self._split = PartitionId(name, partition), SplitState()
         self.topology = self._topology()
         self.on_topology: Callable[[], None] = lambda: None
 
@@ -130,23 +131,17 @@ class JobMachine(StoreMachine, ReportingMachine):
     @property
     def is_shard(self) -> bool:
         """True if this partition is one of the `shards`."""
-        return bool(self._place.partition and self._catalog.sharding)
+        return bool(self.place.partition and self._catalog.sharding)
 
     @property
-    def shard_count(self) -> int:
-        """The number of shards, in partition 0."""
-        return len(shards_in(self._split.moved))
+    def shards(self) -> list[int]:
+        """The partitions of the shards, in partition 0."""
+        return shards_in(self._split.moved)
 
     @property
-    def has_local_queues(self) -> bool:
-        """True if the shards run some queue's jobs."""
-        return bool(self._catalog.sharding and self._catalog.sharding.local)
-
-    @property
-    def plain_jobs_done(self) -> int:
-        """The number of this partition's done jobs of which a shard could have run some."""
-        queues = [each for each in self._catalog.queues.values() if not each.name.startswith(WORKFLOW_QUEUES)]
-        return sum(each.done for each in queues if each.settings is not None and not each.settings.has_limits)
+    def local_queues(self) -> Sequence[str]:
+        """The queues whose jobs the shards run."""
+        return self._catalog.sharding.local if self._catalog.sharding else ()
 
     def has_idle_queue(self, name: str, release: bytes) -> bool:
         """Return True if a new job in this partition's queue would be the next for a worker of this release."""
@@ -174,8 +169,8 @@ class JobMachine(StoreMachine, ReportingMachine):
             change = Transitions(*state, time_ns=batch.time_ns, version=batch.version)
         else:
             rules = ShardTransitions if batch.version >= 10 else SplitTransitions
-            change = rules(*state, self._split, self._place, batch.time_ns, batch.version)
-        change.record = self._place.partition, batch.position
+            change = rules(*state, self._split, self.place, batch.time_ns, batch.version)
+        change.record = self.place.partition, batch.position
         change.fire_timers()
         replies, failures = [b""] * len(batch.messages), []
         for index, message in enumerate(batch.messages):
@@ -200,6 +195,8 @@ class JobMachine(StoreMachine, ReportingMachine):
             if batch.version < 5 and isinstance(command, Enqueue):
                 command = msgspec.structs.replace(command, nonce=0, stamp=b"")
             if isinstance(command, Enqueue | CancelJobs) and (issued := command.issued):
+                if not issued.stream and isinstance(command, Enqueue) and not command.due_ns:
+                    self.plain_starts += not (command.settings and command.settings.has_limits)
                 # Partition 0 decides the order, so it relays messages without their origin.
                 command = msgspec.structs.replace(command, issued=None)
                 reply = change.receive_in_order(command, issued) if batch.version >= 4 else change.receive(command)
@@ -209,11 +206,14 @@ class JobMachine(StoreMachine, ReportingMachine):
                 failures.append(Failure(Step.MESSAGE, index, f"Rejected: {reply.detail}"))
         for command in commands:
             change.cause += 1
-            if isinstance(command, AddShards) and not self._place.partition:
+            if isinstance(command, AddShards) and not self.place.partition:
                 reply = cast(ShardTransitions, change).add_shards(command.count)
                 self._note_topology()
+            elif isinstance(command, SplitQueue) and isinstance(change, ShardTransitions):
+                reply = change.split_off(command.name)
+                self._note_topology()
             elif isinstance(command, SplitQueue):
-                reply = begin_split(command.name, self._catalog, self._split, self._place, change.sent)
+                reply = begin_split(command.name, self._catalog, self._split, self.place, change.sent)
                 self._note_topology()
             else:
                 reply = change.apply(command if batch.version >= 9 else _as_of_version(batch.version, command))
@@ -231,9 +231,9 @@ class JobMachine(StoreMachine, ReportingMachine):
         return Outcome(replies, wakes_at_ns, sent, change.events, failures=failures, causes=causes)
 
     def _topology(self) -> Topology:
-        logs = 1 + (self._place.partition or len(self._split.moved) + bool(self._split.copying))
+        logs = 1 + (self.place.partition or len(self._split.moved) + bool(self._split.copying))
         split = self._split
-        is_splitting = not split.is_serving if self._place.partition else bool(split.copying or split.sweeping)
+        is_splitting = not split.is_serving if self.place.partition else bool(split.copying or split.sweeping)
         return Topology(logs, logs, is_splitting=is_splitting)
 
     def _note_topology(self) -> None:
@@ -255,12 +255,14 @@ class JobMachine(StoreMachine, ReportingMachine):
             asked = _QUERIES.decode(query)
         except _UNREADABLE as error:
             raise Rejected(f"{self.name} can't answer this query: {error}") from error
-        return _ENCODE(views.answer(self.store, self._catalog, self._split, self._place.partition, asked))
+        return _ENCODE(views.answer(self.store, self._catalog, self._split, self.place.partition, asked))
 
     def findings(self, now_ns: int) -> Iterator[Finding]:
         """Yield the findings about the queues that this partition serves."""
-        if not self._place.partition or self._split.is_serving:
-            yield from queue_findings(self.name, self.store, self._catalog, now_ns)
+        if not self.place.partition or self._split.is_serving:
+            findings = queue_findings(self.name, self.store, self._catalog, now_ns)
+            # A shard's other troubles move to partition 0, with their jobs.
+            yield from (each for each in findings if not self.is_shard or each.kind == "failed_jobs")
 
     def unended_counts(self) -> dict[str, int]:
         """Return how many jobs of each queue wait or run."""
@@ -316,7 +318,7 @@ class JobMachine(StoreMachine, ReportingMachine):
             self._held.setdefault(lease.worker, {})[id_] = None
         if sharding := self._catalog.sharding:
             for queue in self._catalog.queues.values():
-                queue.is_gathering = sharding.gathers(queue, self._place.partition)
+                queue.is_gathering = sharding.gathers(queue, self.place.partition)
         self._split = msgspec.msgpack.decode(parts["split"], type=SplitState) if "split" in parts else SplitState()
         self._note_topology()
 
@@ -329,7 +331,7 @@ class JobMachine(StoreMachine, ReportingMachine):
 
     def check(self) -> None:
         """Raise Bug unless all counts agree with the jobs, and every waiting job will get its turn."""
-        if self._split.sweeping or (self._place.partition and not self._split.is_serving):
+        if self._split.sweeping or (self.place.partition and not self._split.is_serving):
             return
         catalog, counts, in_lanes = self._catalog, Counter[tuple[str, str]](), Counter[tuple[bytes, str]]()
         for _, row in self.store.items(JOBS, JOBS + b"\xff"):

@@ -116,6 +116,11 @@ class QueueSettings(msgspec.Struct, frozen=True, omit_defaults=True):
         return (self.tries, self.pause_max_ns) == (_OUTAGE_TRIES, _OUTAGE_PAUSE_NS)
 
     @property
+    def has_rate(self) -> bool:
+        """True if the queue has a limit on its starts in a period."""
+        return bool(self.rate or self.total_rate)
+
+    @property
     def has_limits(self) -> bool:
         """True if one log must order the starts of the queue's jobs."""
         return bool(self.at_once or self.rate or self.total_at_once or self.total_rate)
@@ -676,6 +681,8 @@ class JobView(JobSummary, frozen=True, kw_only=True):
     incarnation: int | None = None
     stamp: bytes = b""
     result_stamp: bytes = b""
+    shard: int = 0
+    """The partition of the shard that has it, if any."""
 
 
 class JobPage(msgspec.Struct, frozen=True):

@@ -154,7 +154,7 @@ class Schedules(msgspec.Struct, frozen=True):
 def job_details(job: messages.JobView) -> JobDetails:
     """Return a job with its arguments and result decoded."""
     fields = asdict(job) | {"arguments": without_type_stamp(_decoded(job.arguments)), "result": _decoded(job.result)}
-    del fields["stamp"], fields["result_stamp"], fields["incarnation"]
+    del fields["stamp"], fields["result_stamp"], fields["incarnation"], fields["shard"]
     if owner := owner_of(job.id, job.queue, fields.pop("reply_to")):
         fields[owner.kind] = owner.id
     return JobDetails(**fields)

@@ -21,8 +21,9 @@ from msgspec.structs import replace
 from ropewalk.coordination.jobs import messages
 from ropewalk.coordination.jobs.limits import WORKER_LISTED_S, WORKERS_MAX
 from ropewalk.coordination.jobs.messages import Changed, JobPage, Moved, Poll, Polled, Reply, SplitState
-from ropewalk.core.codec import encode_message
+from ropewalk.core.codec import checksum, encode_message
 from ropewalk.core.machine import NO_ID, Request
+from ropewalk.core.refusals import Refused
 from ropewalk.errors import NotAccepted, OutcomeUnknown
 from ropewalk.host.tasks import open_tasks
 from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority
@@ -151,19 +152,41 @@ class QueueRouter:
     async def _change_elsewhere(self, command: messages.ByIds, first: Changed, request_id: bytes) -> Changed:
         """Apply a command about jobs that partition 0 doesn't have, and add the outcome to its reply."""
         try:
-            numbers = (await self.split_state()).moved.values()
-            replies = await _each(numbers, lambda number: self._submit(number, [command], request_id))
+            numbers = [*(await self.split_state()).moved.values()]
+            changed = await self._change_in(numbers, command, first, request_id)
+            unknown = [id_ for id_ in command.ids if id_ in changed.unchanged and _is_unknown(changed.unchanged[id_])]
+            if not (unknown and self.shards):
+                return changed
+            homes = [0, *(number for number in numbers if number not in self.shards)]
+            await self._await_returns(homes)
+            # Under the first id, each would repeat its reply.
+            again = NO_ID if request_id == NO_ID else checksum(request_id, b"again")
+            return await self._change_in(homes, replace(command, ids=unknown), changed, again)
         except NotAccepted as error:
             raise OutcomeUnknown(f"Only some of the jobs may have been changed. {error}") from error
-        count, unchanged = first.count, dict(first.unchanged)
+
+    async def _change_in(
+        self, numbers: Sequence[int], command: messages.ByIds, earlier: Changed, request_id: bytes
+    ) -> Changed:
+        replies = await _each(numbers, lambda number: self._submit(number, [command], request_id))
+        count, unchanged = earlier.count, dict(earlier.unchanged)
         for id_ in command.ids:
             refusals = [why for [reply] in replies.values() if (why := cast(Changed, reply).unchanged.get(id_))]
             if len(refusals) < len(replies):
                 count += 1
                 del unchanged[id_]
+            elif known := [each for each in refusals if not _is_unknown(each)]:
+                unchanged[id_] = known[0]
             else:
-                unchanged[id_] = min(refusals, key=lambda each: each.reason == "unknown_job")
+                unchanged[id_] = replace(refusals[0], reason="unknown_job")
         return Changed(count, unchanged)
+
+    async def _await_returns(self, homes: Sequence[int]) -> None:
+        """Wait until these partitions have the jobs that the shards have returned so far, through partition 0."""
+        first, shards = self._own.partitions[0], [await self.partition(number) for number in self.shards]
+        for receiver in first, *[await self.partition(number) for number in homes if number]:
+            if not await has_received(receiver, shards if receiver is first else [first], until_s=self._ends_s):
+                raise NotAccepted(f"Jobs are still on their way to {receiver.log_name}. See /health.")
 
     # Polls.
 
@@ -268,15 +291,16 @@ class QueueRouter:
                 raise NotAccepted(f"Jobs are still on their way to {partition.log_name}. See /health.")
             return msgspec.msgpack.decode(await ask(number, query), type=kind)
 
-        merged = _merged(query, [*answers, *(await _each(filter(None, numbers), other)).values()], self.shards)
-        if merged is not None or level != STRONG or not self.shards:
+        answers += (await _each(filter(None, numbers), other)).values()
+        merged = _merged(query, answers, self.shards)
+        may_miss = merged is None or isinstance(query, messages.ListJobs | messages.ListQueues)
+        if not (may_miss and level == STRONG and self.shards):
             return merged
-        # A shard may have returned the job meanwhile.
-        shards = [await self.partition(number) for number in self.shards]
-        if not await has_received(self._own.partitions[0], shards, until_s=self._ends_s):
-            raise NotAccepted(f"Jobs are still on their way to {self._own.partitions[0].log_name}. See /health.")
+        # A shard may have returned a job meanwhile. Jobs go only that way, so their homes are read last.
         homes = [number for number in numbers if number not in self.shards]
-        return next(filter(None, [await other(number) for number in homes]), None)
+        await self._await_returns(homes)
+        from_shards = [answer for number, answer in zip(numbers, answers, strict=True) if number not in homes]
+        return _merged(query, [*from_shards, *(await _each(homes, other)).values()], self.shards)
 
     def _asker(self, level: ReadLevel) -> Ask:
         async def ask(number: int, query: messages.Query) -> bytes:
@@ -297,6 +321,10 @@ async def has_received(receiver: PartitionHandle, senders: Sequence[PartitionHan
             await asyncio.sleep(min(pause_s, until_s - now_s()))
             pause_s *= 1.5
     return True
+
+
+def _is_unknown(refusal: Refused) -> bool:
+    return refusal.reason in ("unknown_job", messages.ELSEWHERE)
 
 
 def _queue_of(message: object) -> str | None:
@@ -321,7 +349,9 @@ def merged_queues(views: Sequence[messages.QueueView], shards: Sequence[int]) ->
     queues = {view.name: view for view in views if view.partition not in shards}
     for part in (view for view in views if view.partition in shards):
         if (whole := queues.get(part.name)) is None:
-            queues[part.name] = replace(part, partition=0, settings=None)
+            # A shard keeps the counts of a queue that the program no longer has.
+            if part.waiting or part.running or part.failed:
+                queues[part.name] = replace(part, partition=0, settings=None)
         else:
             counts = {name: getattr(whole, name) + getattr(part, name) for name in _COUNTS}
             oldest_ns = min((each for each in (whole.oldest_ns, part.oldest_ns) if each is not None), default=None)

@@ -32,9 +32,10 @@ from ropewalk.coordination.jobs.limits import JOBS_AT_ONCE_MAX
 from ropewalk.coordination.jobs.machine import JobMachine
 from ropewalk.coordination.jobs.own_worker import as_own_worker
 from ropewalk.coordination.jobs.routes import ROUTER
+from ropewalk.coordination.jobs.routing import merged_queues
 from ropewalk.coordination.jobs.schedules import SCHEDULES as SCHEDULES
 from ropewalk.coordination.jobs.schedules import Schedule, next_due_ns, plan
-from ropewalk.coordination.jobs.shard_workers import open_shards_when_busy, serve_shards
+from ropewalk.coordination.jobs.shard_workers import ShardSender, open_shards_when_busy, serve_shards
 from ropewalk.coordination.jobs.standing_polls import STANDING_POLL
 from ropewalk.coordination.jobs.worker import JobKind, definition_of, running_jobs
 from ropewalk.core.codec import checksum, encode_message
@@ -74,8 +75,8 @@ RUNS_JOBS: Final = ExtensionKey[bool]("ropewalk.runs_jobs", default=True)
 BEFORE_WORKER: Final = ExtensionKey[Callable[[Node], Awaitable[None]] | None]("ropewalk.before_worker", default=None)
 """A function that returns once a node's worker may start."""
 
-USE_SHARD: Final = ExtensionKey[Callable[[Node, str], None] | None]("ropewalk.use_shard", default=None)
-"""A function that sends a node's plain jobs to the shard with a log, or to none. Without it, there are no shards."""
+SHARD_SENDER: Final = ExtensionKey[ShardSender | None]("ropewalk.shard_sender", default=None)
+"""The part of a service that sends jobs to shards. Without it, there are none."""
 
 DROPPED_QUEUES: Final = ExtensionKey[Collection[str]]("ropewalk.dropped_queues", default=())
 """The queues that a service no longer has, and whose waiting jobs are to be cancelled."""
@@ -217,12 +218,14 @@ async def _fetch_depths(node: Node, own: Node, fetched: list[QueueDepth]) -> Non
 
 
 def _local_depths(own: Node) -> list[QueueDepth]:
-    depths = []
+    views, shards, now_ns = list[messages.QueueView](), list[int](), 0
+    is_whole = len(own.local_replicas) == len(own.partitions)
     for local in own.local_replicas:
-        if not (machine := cast(JobMachine, local.partition.machine)).is_shard:
-            now_ns = local.clock_ns()
-            depths += _depths(_VIEWS.decode(machine.read(encode_message(messages.ListQueues(now_ns)))), now_ns)
-    return depths
+        machine, now_ns = cast(JobMachine, local.partition.machine), local.clock_ns()
+        shards += [local.identity.partition] * machine.is_shard
+        if is_whole or not machine.is_shard:
+            views += _VIEWS.decode(machine.read(encode_message(messages.ListQueues(now_ns))))
+    return _depths(merged_queues(views, shards), now_ns)
 
 
 def _depths(views: Sequence[messages.QueueView], now_ns: int) -> list[QueueDepth]:
@@ -248,11 +251,11 @@ async def _work(node: Node, own: Node) -> None:
     if kinds := [each for each in JOB_KINDS.of(node.service) or () if each.needs_node or RUNS_JOBS.of(node.service)]:
         if (wait := BEFORE_WORKER.of(node.service)) is not None:
             await wait(node)
-        use_shard = USE_SHARD.of(node.service)
+        sender, local = SHARD_SENDER.of(node.service), [each for each in kinds if each.runs_in_shards]
         async with (
             running_jobs(node, kinds, name=node.cluster.name, lock=node.cluster.lock_name) as worker,
             node.cluster.sharing_jobs(node.name, worker),
-            background_tasks(*([serve_shards(node, own, kinds, worker, use_shard)] if use_shard else [])),
+            background_tasks(*([serve_shards(node, own, local, worker, sender)] if sender and local else [])),
         ):
             topic = f"jobs/{node.name}/{checksum(msgspec.json.encode(sorted(worker.queues))).hex()}"
             with as_own_worker(node, worker):
@@ -268,8 +271,8 @@ async def _lead(node: Node, own: Node) -> None:
     async with open_tasks() as tasks:
         for feed in QUEUE_FEEDERS.of(node.service):
             tasks.create_task(feed(node))
-        if USE_SHARD.of(node.service) is not None:
-            tasks.create_task(open_shards_when_busy(node, own))
+        if (sender := SHARD_SENDER.of(node.service)) and RUNS_JOBS.of(node.service):
+            tasks.create_task(open_shards_when_busy(node, own, sender))
         tasks.create_task(_cancel_dropped(node, DROPPED_QUEUES.of(node.service)))
         if SCHEDULES.of(node.service):
             await _fire_schedules(node, own)

@@ -5,18 +5,21 @@
                    ▼
                 partition 0 ──► any worker
 
-A queue is *local* while nothing orders its jobs: it has no limit and no pause, and no job has had a priority. Any
-partition may get a local queue's jobs, so a sender needs no map, and ids say nothing about a job's place. A shard
-keeps only first attempts and their ends. It *returns* all else to partition 0, where the usual rules hold.
+A queue is *local* while nothing orders its jobs: it has no limit and no pause. Any partition may get a local queue's
+jobs, so a sender needs no map, and ids say nothing about a job's place. In turn, a sender may give a shard only a job
+whose id is new. A shard keeps first attempts and their ends. It *returns* all else to partition 0, where the usual
+rules hold.
 
-When a queue stops being local, each shard returns its waiting jobs, and reports when its running ones have ended. A
-queue with limits starts no job until all have reported. Partition 0 lists a shard as if it were a split-off queue, so
-lists and requests by id reach it in the same way.
+When a queue stops being local, each shard returns its waiting jobs, and reports when its running ones have ended.
+Until all have reported, the queue starts no job under a limit, and is not split off. Partition 0 lists a shard as if
+it were a split-off queue, so lists and requests by id reach it in the same way.
+
+Jobs with a priority are in partition 0, whose jobs a worker takes first. That is the wrong order for a negative
+priority, so no queue is local while such jobs compete for workers.
 
 Pure:       no I/O, clock or randomness.
 Promise:    a job is in one partition, or in the mail between two; a command's cancellation reaches it on any way;
             a limit counts all running jobs from the moment at which partition 0 starts one under it.
-Not given:  that two starts with one generated id, which only a restore or an expired key repeats, are one job.
 Checked by: tests/coordination/jobs/test_shards.py
 """
 
@@ -29,7 +32,7 @@ from ropewalk.coordination.jobs import limits, messages
 from ropewalk.coordination.jobs.messages import CancelJobs, Changed, Enqueue, Issued, QueueSettings, Reply, shard_name
 from ropewalk.coordination.jobs.owners import START_QUEUE, TASK_QUEUES, WORKFLOW_QUEUES
 from ropewalk.coordination.jobs.releases import Releases
-from ropewalk.coordination.jobs.splits import SplitTransitions
+from ropewalk.coordination.jobs.splits import SplitTransitions, begin_split
 from ropewalk.coordination.jobs.state import (
     CANCELLATIONS,
     IDS,
@@ -56,16 +59,16 @@ _BACKLOG_NS: Final = 10**9
 """A shard offers its jobs to other workers once they have waited so long."""
 
 _RETURNED_MAX: Final = 200
-"""The jobs of one queue that a record returns. For a backlog, the next ones wait until those have been leased."""
+"""The jobs of one queue that a record returns. For a backlog, the next ones wait until those have started."""
 
 _RETURNED_BYTES: Final = 262_144
 
 
 class _LocalQueues(msgspec.Struct, frozen=True, array_like=True, tag="local"):
-    """Partition 0's local queues. A shard reports with the `serial` when it has emptied a `draining` one."""
+    """Partition 0's local queues. When a shard has emptied a `draining` one, it reports that queue's serial."""
 
     local: list[QueueSettings]
-    draining: list[str]
+    draining: dict[str, int]
     serial: int
     releases: Releases | None
     offset_ns: int
@@ -106,13 +109,13 @@ _MARKS: Final = msgspec.msgpack.Decoder(tuple[Issued, int])
 class ShardTransitions(SplitTransitions):
     """The changes of one record since version 10, in any partition of a service that has several."""
 
+    _is_announcement_due = False
+
     def apply(self, command: messages.Command) -> Reply:
         """Apply a request. Partition 0 tells the shards if that changes which queues are local."""
         reply = super().apply(command)
         if self._shards and isinstance(command, messages.Define | messages.PauseQueue):
-            if isinstance(command, messages.Define):
-                self._sharding.has_priorities = self._has_waiting_priorities()
-            self._announce()
+            self._review_queues()
         return reply
 
     def receive_in_order(self, command: Enqueue | CancelJobs, issued: Issued) -> Reply:
@@ -136,11 +139,21 @@ class ShardTransitions(SplitTransitions):
         moved, before = self._split.moved, len(self._shards)
         if self._split.copying:
             return Refused("splitting", f"The queue {self._split.copying} is being split off. Wait for that.")
-        self._catalog.sharding = self._catalog.sharding or Sharding(has_priorities=self._has_waiting_priorities())
+        self._catalog.sharding = self._catalog.sharding or Sharding(yielding=self._queues_with_low_priorities())
         while len(self._shards) < count and len(moved) + 1 < limits.QUEUE_PARTITIONS_MAX:
             moved[shard_name(len(moved) + 1)] = len(moved) + 1
-        self._announce()
+        self._review_queues()
         return Changed(len(self._shards) - before)
+
+    def split_off(self, name: str) -> Changed | Refused:
+        """Begin to split off a queue. Its copy waits for the shards, whose jobs a later limit wouldn't count."""
+        first_message: list[tuple[Message, int]] = []
+        reply = begin_split(name, self._catalog, self._split, self._place, first_message)
+        if first_message and self._shards:
+            self._review_queues()
+        if not (self._shards and name in self._sharding.draining):
+            self.sent += first_message
+        return reply
 
     def take_shard_mail(self, encoded: bytes) -> None:
         """Apply a message with the `SHARD_TAG`."""
@@ -154,15 +167,16 @@ class ShardTransitions(SplitTransitions):
                 self._sharding.serial = serial
             case _Drained(shard, name, serial):
                 awaited = self._sharding.draining.get(name)
-                if awaited is not None and awaited[0] == serial:
+                if awaited is not None and awaited[0] == serial and shard in awaited[1]:
                     awaited[1].remove(shard)
                     if not awaited[1]:
                         del self._sharding.draining[name]
                         self._queue(name)
+                        self._is_page_due |= name == self._split.copying
             case _Offered(_, name) if self._is_shard:
                 self._sharding.offered.pop(name, None)
             case _Offered(shard, name):
-                self._sharding.offered.setdefault(name, []).append(shard)
+                self._sharding.offered.setdefault(name, {})[shard] = self._now_ns
 
     def finish(self) -> None:
         """Return the jobs that a shard must not keep, or ask the shards for more, and finish the record."""
@@ -171,10 +185,10 @@ class ShardTransitions(SplitTransitions):
             self._expire_leases()
             self._return_waiting()
         elif self._shards:
-            for name in [*self._sharding.offered]:
-                if name not in self._catalog.queues or not self._catalog.queues[name].arrivals.count:
-                    for shard in self._sharding.offered.pop(name):
-                        self._post(shard, _Offered(shard, name))
+            self._ask_for_backlogs()
+            self._review_priorities()
+            if self._is_announcement_due:
+                self._announce()
         super().finish()
 
     @property
@@ -194,9 +208,8 @@ class ShardTransitions(SplitTransitions):
             super()._schedule(job, due_ns, senders)
         elif not self._is_shard:
             super()._schedule(job, due_ns, senders)
-            if job.priority and not self._sharding.has_priorities:
-                self._sharding.has_priorities = True
-                self._announce()
+            if job.priority < 0 and job.due_ns is None and job.queue not in self._sharding.yielding:
+                self._sharding.yielding.append(job.queue)
         elif job.last_attempt or job.priority or job.per or due_ns > self._now_ns:
             self._return(job, max(0, due_ns - self._now_ns))
         else:
@@ -217,40 +230,77 @@ class ShardTransitions(SplitTransitions):
 
     # Partition 0.
 
-    def _announce(self) -> None:
+    def _review_queues(self) -> None:
+        """Decide which queues are local. That holds here at once, and the record's end tells the shards."""
         sharding, queues = self._sharding, self._catalog.queues
-        local = [name for name, queue in queues.items() if self._may_be_local(queue)]
+        local = {name: None for name, queue in queues.items() if self._may_be_local(queue)}
         leaving = [name for name in sharding.local if name not in local]
-        sharding.local, sharding.serial = local, sharding.serial + 1
+        sharding.local, sharding.serial = [*local], sharding.serial + 1
         sharding.draining = {name: each for name, each in sharding.draining.items() if name not in local}
         for name in leaving if self._shards else ():
             sharding.draining[name] = sharding.serial, self._shards
         for name in [*queues]:
             self._queue(name)
-        settings = [cast(QueueSettings, queues[name].settings) for name in local]
-        releases = self._catalog.releases or None
+        self._is_announcement_due = True
+
+    def _announce(self) -> None:
+        sharding, catalog = self._sharding, self._catalog
+        local = [cast(QueueSettings, catalog.queues[name].settings) for name in sharding.local]
         for shard in self._shards:
-            self._post(shard, _LocalQueues(settings, leaving, sharding.serial, releases, self._catalog.offset_ns))
+            draining = {name: serial for name, (serial, awaited) in sharding.draining.items() if shard in awaited}
+            self._post(
+                shard, _LocalQueues(local, draining, sharding.serial, catalog.releases or None, catalog.offset_ns)
+            )
 
     def _may_be_local(self, queue: Queue) -> bool:
         settings = queue.settings
-        if settings is None or queue.is_paused or self._sharding.has_priorities or queue.name == self._split.copying:
+        if settings is None or queue.is_paused or self._sharding.is_ordered or queue.name == self._split.copying:
             return False
         is_owned = queue.name.startswith((WORKFLOW_QUEUES, TASK_QUEUES, START_QUEUE))
         return not (is_owned or settings.has_limits or settings.after_archive)
 
-    def _has_waiting_priorities(self) -> bool:
+    def _queues_with_low_priorities(self) -> list[str]:
         rows = self._store.page(LANES, LANES_END, limit=limits.LANES_VISITED_MAX)
+        if len(rows) == limits.LANES_VISITED_MAX:
+            # Lanes that were not read may have any.
+            return [*self._catalog.queues]
         lanes = {key: LANE_ROWS.decode(row) for key, row in rows} | self._lanes
-        # Lanes that were not read may have any.
-        return len(rows) == limits.LANES_VISITED_MAX or any(any(lane.waiting) for lane in lanes.values())
+        return sorted({lane.queue for lane in lanes.values() if min(lane.waiting, default=0) < 0})
+
+    def _review_priorities(self) -> None:
+        """Gather all jobs here while a queue with negative priorities has a backlog that only lacks workers."""
+        sharding = self._sharding
+        oldest = {name: since_ns for name in sharding.yielding if (since_ns := self._oldest_ns(name)) is not None}
+        sharding.yielding = [*oldest]
+        overdue = (name for name, since_ns in oldest.items() if since_ns + _BACKLOG_NS <= self._now_ns)
+        is_ordered = any(
+            self._catalog.queues[name].is_ready and not self._settings(name).has_rate for name in overdue
+        )
+        if is_ordered != sharding.is_ordered:
+            sharding.is_ordered = is_ordered
+            self._review_queues()
+
+    def _ask_for_backlogs(self) -> None:
+        """Ask each shard for more whose last part has started. Jobs that arrived later don't delay that."""
+        offered = self._sharding.offered
+        for name, shards in [*offered.items()]:
+            oldest_ns = self._oldest_ns(name)
+            for shard in [shard for shard, since_ns in shards.items() if oldest_ns is None or oldest_ns > since_ns]:
+                del shards[shard]
+                self._post(shard, _Offered(shard, name))
+            if not shards:
+                del offered[name]
+
+    def _oldest_ns(self, name: str) -> int | None:
+        queue = self._catalog.queues.get(name)
+        return int.from_bytes(queue.arrivals.first(self._store)) if queue and queue.arrivals.count else None
 
     def _adopt(self, returned: _Returned) -> None:
         job = returned.job
         if partition := self._split.moved.get(job.queue):
             self._post(partition, returned)
         elif job_with_id(self._store, job.id) is None:
-            job.number = self._catalog.jobs_added = self._next_number()
+            # It keeps its number, and so its place in a list that is being read.
             self._store.put(IDS + job.id.encode(), job.number.to_bytes(8))
             self.added.append((job.number, self._log_ns + returned.delay_ns, self.cause))
             if job.failures:
@@ -273,7 +323,7 @@ class ShardTransitions(SplitTransitions):
         sharding, catalog.releases = self._sharding, announcement.releases or msgspec.UNSET
         sharding.local, sharding.serial = [each.name for each in announcement.local], announcement.serial
         sharding.draining = {name: each for name, each in sharding.draining.items() if name not in sharding.local}
-        sharding.draining |= {name: (announcement.serial, []) for name in announcement.draining}
+        sharding.draining |= {name: (serial, []) for name, serial in announcement.draining.items()}
         for settings in announcement.local:
             self._queue(settings.name).settings = settings
         for name in [*catalog.queues]:
@@ -292,7 +342,7 @@ class ShardTransitions(SplitTransitions):
                     if (size := size + len(job.arguments)) >= _RETURNED_BYTES:
                         break
                 if not queue.is_gathering:
-                    sharding.offered[name] = []
+                    sharding.offered[name] = {}
                     self._post(0, _Offered(shard, name))
         for name, (serial, _) in [*sharding.draining.items()]:
             emptied = self._catalog.queues.get(name)
@@ -311,6 +361,14 @@ class ShardTransitions(SplitTransitions):
     def _post(self, partition: int, mail: _Mail) -> None:
         message = Message(log_name(self._place.service, partition), SHARD_TAG + msgspec.msgpack.encode(mail))
         self.sent.append((message, 0))
+
+
+def start_in(message: bytes) -> Enqueue | None:
+    """Return the queue and the arguments of the job that a shard's message returns, or None for other messages."""
+    mail = _MAIL.decode(message[len(SHARD_TAG) :]) if message.startswith(SHARD_TAG) else None
+    if not isinstance(mail, _Returned):
+        return None
+    return Enqueue(mail.job.id, mail.job.queue, mail.job.arguments, stamp=mail.job.stamp)
 
 
 def next_return_ns(store: OrderedStore, catalog: Catalog) -> int | None:

@@ -324,8 +324,6 @@ def begin_split(
         return Refused("unknown_queue", f"There is no queue {name!r}.")
     if name.startswith(TASK_QUEUES):
         return Refused("owned", f"{name} has the tasks of sagas, which stay in partition 0.")
-    if catalog.sharding and (name in catalog.sharding.local or name in catalog.sharding.draining):
-        return Refused("sharded", f"The jobs of {name} already run in several partitions, or are still leaving them.")
     if other := split.copying or split.sweeping:
         return Refused("splitting", f"The queue {other} is being split off. Wait until that has ended.")
     if len(split.moved) + 1 == QUEUE_PARTITIONS_MAX:

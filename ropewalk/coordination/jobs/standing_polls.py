@@ -145,7 +145,7 @@ async def _stand(node: ServiceHandle, standing: StandingPoll, terms: CallOptions
     if not (poll.worker and poll.number) or poll.holding or poll.results or poll.is_leaving:
         raise Rejected("A standing poll needs `worker` and `number`, and can only lease jobs. Use POST /job-leases.")
     received_s = asyncio.get_running_loop().time()
-    replica = await _local_leader(node, poll)
+    replica = None if poll.shard else await _local_leader(node, poll.queues)
     if replica is None:
         return StandingReply(is_declined=True)
     idle_workers = cast("_IdleWorkers | None", replica.record_hook) or _IdleWorkers(replica)
@@ -164,10 +164,10 @@ async def _stand(node: ServiceHandle, standing: StandingPoll, terms: CallOptions
     return StandingReply(traced.jobs, submitted.at_s - received_s)
 
 
-async def _local_leader(node: ServiceHandle, poll: Poll) -> LocalPartition | None:
-    """Return the partition that has all of a poll's queues, if there is one and this process leads it."""
+async def _local_leader(node: ServiceHandle, queues: Sequence[str]) -> LocalPartition | None:
+    """Return the partition that has all these queues, if there is one and this process leads it."""
     router = router_of(node)
-    numbers = [poll.shard] if poll.shard else [*router.by_partition(poll.queues)]
+    numbers = [*router.by_partition(queues)]
     if len(numbers) != 1:
         return None
     replica = replica_of(await router.partition(numbers[0]))

@@ -211,14 +211,17 @@ class Sharding(msgspec.Struct):
 
     `serial` counts partition 0's announcements and cancellations, and a shard has the last one that it has applied.
     `draining` has the serial at which a queue has stopped being `local`, and in partition 0 the shards that have not
-    emptied it. `offered` has the queues of which shards have returned a backlog, and in partition 0 those shards.
+    emptied it. `offered` has the queues of which shards have returned a backlog, and in partition 0 those shards,
+    with the time of each one's last part. The `yielding` queues may have waiting jobs with a negative priority.
+    It `is_ordered` while those compete for workers, and then no queue is local.
     """
 
     local: list[str] = []
     serial: int = 0
-    has_priorities: bool = False
+    yielding: list[str] = []
+    is_ordered: bool = False
     draining: dict[str, tuple[int, list[int]]] = {}
-    offered: dict[str, list[int]] = {}
+    offered: dict[str, dict[int, int]] = {}
 
     def gathers(self, queue: Queue, partition: int) -> bool:
         """Return True if a queue may start no job in a partition, since its jobs are to leave the shards."""

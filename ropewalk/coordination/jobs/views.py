@@ -51,7 +51,7 @@ def answer(
             return has_room and any(name in catalog.queues and catalog.queues[name].is_ready for name in names)
         case messages.GetJob(id_):
             job = job_with_id(store, id_)
-            return None if job is None or job.queue in split.moved else _view(catalog, job)
+            return None if job is None or job.queue in split.moved else _view(catalog, job, partition)
         case messages.FindUnfinishedJobs(ids):
             jobs = filter(None, (job_with_id(store, each) for each in ids))
             return [(each.id, each.incarnation) for each in jobs if each.state is not JobState.DONE]
@@ -155,7 +155,7 @@ def _summary(catalog: Catalog, job: Job) -> dict[str, Any]:
     }
 
 
-def _view(catalog: Catalog, job: Job) -> JobView:
+def _view(catalog: Catalog, job: Job, partition: int) -> JobView:
     attempts, note, offset_ns = list(job.attempts), job.note, catalog.offset_ns
     if (lease := catalog.leases.get(job.id)) is not None:
         attempts.append(Attempt(lease.attempt, lease.worker, lease.began_ns))
@@ -173,6 +173,7 @@ def _view(catalog: Catalog, job: Job) -> JobView:
         note="It waits for the archive." if job.held_at else note,
         reply_to=job.reply_to,
         incarnation=job.incarnation,
+        shard=partition if catalog.sharding else 0,
     )
 
 

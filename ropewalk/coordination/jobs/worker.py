@@ -4,6 +4,8 @@ It has one exchange with the queue at a time (`messages.Poll`), which carries al
 So a busy worker costs one record for many jobs. One with free slots waits with a long poll. An idle one also leaves
 its next poll with the leader (`standing_polls`), which any later exchange overtakes.
 
+A node also has a worker for each shard that it leads. They share the slots of its main worker, which has precedence.
+
 A node's worker may also begin a job that the queue doesn't have yet. The next poll claims its lease.
 
 Promise:    a result is reported until the queue has recorded or refused it; a job is cancelled when its lease is
@@ -17,8 +19,8 @@ import asyncio
 import logging
 import os
 import socket
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, nullcontext, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, nullcontext, suppress
 from contextvars import copy_context
 from functools import partial
 from secrets import token_hex
@@ -98,6 +100,9 @@ _HELD_OVERHEAD_BYTES: Final = 10
 _NEARLY_IDLE_JOBS: Final = 8
 """From so many running jobs, a worker leaves it to the queue to divide new ones among all workers."""
 
+_MAIN_SLOTS_MIN: Final = 8
+"""The slots that the workers of shards leave free. When slots are scarce, only the main worker leases jobs."""
+
 SETTLED: Final = b'{"is_settled":true}'
 """The result of a job whose sender knows its end already. Unless the queue has that job, it is not reported."""
 
@@ -144,6 +149,8 @@ class JobKind(msgspec.Struct, frozen=True):
     """Counts the attempts of an app's job for the console."""
     close: Callable[[ServiceClient], Awaitable[None]] | None = None
     """Releases what the handler has kept for the worker with this client, once that has stopped."""
+    runs_in_shards: bool = False
+    """True if an attempt needs nothing from its queue but its lease, and no limit counts it."""
 
 
 def definition_of(
@@ -166,11 +173,12 @@ async def running_jobs(
     name: str = "",
     lock: str = "",
     shard: int = 0,
+    main: "Worker | None" = None,
 ) -> AsyncIterator["Worker"]:
     """Run jobs of these kinds while the block runs. `at` is a node, or the URLs of a service's nodes.
 
     When the block ends, running jobs get `grace_s` seconds to finish, and are then handed back.
-    For `lock` and `shard`, see `Poll`.
+    For `lock` and `shard`, see `Poll`. A shard's worker shares the slots of the `main` one.
     """
     if concurrency < 1 or not kinds:
         raise Rejected(f"Can't run {concurrency} jobs of {len(kinds)} kinds. Use at least one job and one kind.")
@@ -189,10 +197,12 @@ async def running_jobs(
             lock=lock,
             shard=shard,
         )
+        if main is not None:
+            stack.enter_context(worker.sharing_slots_of(main))
+        # A standing poll would keep the shared slots for seconds.
+        standing = [] if shard else [worker.stand_for_ever(nodes)]
         try:
-            async with background_tasks(
-                worker.poll_for_ever(), worker.await_jobs_for_ever(), worker.stand_for_ever(nodes)
-            ):
+            async with background_tasks(worker.poll_for_ever(), worker.await_jobs_for_ever(), *standing):
                 try:
                     yield worker
                 finally:
@@ -242,6 +252,14 @@ class Worker:
         self._may_stand = asyncio.Event()
         """Set while this worker has no job, no result to report and no exchange in progress."""
         self._is_draining = False
+        self._draining_since_s = 0.0
+        self._peers: list[Worker] = [self]
+        """The workers that share its slots. The first is the main one."""
+        self._requested = 0
+        """The most jobs that its unanswered polls may bring."""
+        self._demand = _MAIN_SLOTS_MIN
+        """The slots that it may ask for as the main worker beside others, and that those leave to it."""
+        self._lacks_room = False
         self._polls = 0
         self._linger = Linger()
         self._started_max: int | None = None
@@ -252,7 +270,7 @@ class Worker:
     @property
     def is_half_free(self) -> bool:
         """True if this worker would take jobs for at least half of its slots now."""
-        return not self._left and 2 * self._free >= self._concurrency
+        return not self._left and 2 * self._room() >= self._concurrency
 
     @property
     def queues(self) -> Sequence[str]:
@@ -268,6 +286,19 @@ class Worker:
     def has_jobs(self) -> bool:
         """True if it runs a job, or has a result to report."""
         return bool(self._running or self._results)
+
+    @contextmanager
+    def sharing_slots_of(self, main: "Worker") -> Iterator[None]:
+        """Count this worker's jobs and those of another against one concurrency, during the block."""
+        self._peers, self._concurrency = main._peers, main._concurrency
+        self._peers.append(self)
+        # Its standing poll asks for all slots, so a new poll must overtake that.
+        main._has_news.set()
+        try:
+            yield
+        finally:
+            self._peers.remove(self)
+            self._offer_room()
 
     def is_nearly_idle_for(self, queue: str) -> bool:
         """Return True if this worker would take a queue's next job, and runs few others."""
@@ -321,8 +352,11 @@ class Worker:
             await retries.run(self._poll)
             # Short jobs end in their first step. Then the next poll follows at once, and no long poll is needed.
             await asyncio.sleep(0)
+            self._lacks_room = False
+            self._offer_room()
             if not self._results:
-                if self._free:
+                self._lacks_room = not self._free
+                if not self._lacks_room:
                     self._has_room.set()
                     if not self._running:
                         self._may_stand.set()
@@ -332,6 +366,13 @@ class Worker:
                 finally:
                     self._may_stand.clear()
                     self._unschedule_poll()
+
+    def _offer_room(self) -> None:
+        """Let the peers that had no free slot wait for jobs again, if they have one now."""
+        for peer in self._peers:
+            if peer._lacks_room and peer._free:
+                peer._lacks_room = False
+                peer._has_room.set()
 
     def _schedule_poll(self) -> None:
         """Set the time of the next poll, which renews the leases, or keeps an idle worker listed."""
@@ -402,15 +443,20 @@ class Worker:
                 await asyncio.sleep(sent_s + interval_s - self._loop.time())
                 interval_s = min(2 * interval_s, _STANDING_INTERVAL_MAX_S, wait_s)
 
-    async def drain(self, grace_s: float) -> None:
-        """Take no more jobs, let the running ones finish for up to `grace_s` seconds, and stop the others."""
-        self._is_draining = True
+    def begin_drain(self) -> None:
+        """Take no more jobs, and begin the grace period of the running ones, unless that has begun."""
+        if not self._is_draining:
+            self._is_draining, self._draining_since_s = True, self._loop.time()
         for held, (job, _) in self._running.items():
             if not self._kinds[job.queue].has_grace:
                 self._stop(held)
+
+    async def drain(self, grace_s: float) -> None:
+        """Take no more jobs, let the running ones finish for up to `grace_s` seconds, and stop the others."""
+        self.begin_drain()
         try:
             if self._running:
-                await is_set_within(self._is_idle, grace_s)
+                await is_set_within(self._is_idle, max(0.0, self._draining_since_s + grace_s - self._loop.time()))
         finally:
             self._stop_all()
 
@@ -428,11 +474,23 @@ class Worker:
 
     @property
     def _free(self) -> int:
+        if len(self._peers) > 1 and self is self._peers[0]:
+            return min(self._room(), self._demand)
+        return self._room()
+
+    @property
+    def _load(self) -> float:
+        return sum([self._kinds[job.queue].weight for job, _ in self._running.values()])
+
+    def _room(self) -> int:
         if self._is_draining:
             return 0
         listed_bytes = sum(len(id_.encode()) + _HELD_OVERHEAD_BYTES for id_, _ in self._running)
         listable = (_HOLDING_BYTES - listed_bytes) // (JOB_ID_CHARS_MAX + _HELD_OVERHEAD_BYTES)
-        load = sum([self._kinds[job.queue].weight for job, _ in self._running.values()])
+        load = self._load
+        for peer in self._peers:
+            if peer is not self:
+                load += peer._load + max(peer._requested, peer._demand if peer is self._peers[0] else 0)
         quota = listable if self._started_max is None else self._started_max - self.started
         return max(0, min(int(self._concurrency - load), listable, quota))
 
@@ -483,6 +541,7 @@ class Worker:
         limit = self._free - len(self._results)
         if queues and limit > 0:
             poll = msgspec.structs.replace(self._new_poll(0, holding), queues=queues, limit=limit)
+            self._requested = limit
             # It may miss the partitions of running jobs. So it counts as no renewal, and its `stop` means nothing.
             self._start((await self._send(poll)).jobs, renewed_s=renewed_s)
 
@@ -504,6 +563,7 @@ class Worker:
             limit = 0
         elif self._left:
             queues = [name for name in queues if name not in self._left]
+        self._requested = max(self._requested, limit)
         return Poll(
             self.name, queues, limit, lease_ms, holding, results, is_leaving, self._polls, self.release,
             lock=self.lock, reads=ACTIVATION_FORM, shard=self._shard,
@@ -513,6 +573,8 @@ class Worker:
         """Start the jobs of a poll, which has renewed all leases at `renewed_s` or later."""
         if self._expiry is not None:
             self._expiry.cancel()
+        self._requested = 0
+        self._demand = max(_MAIN_SLOTS_MIN, self._demand // 2, min(2 * len(jobs), self._concurrency // 2))
         until_s = renewed_s + self._lease_s
         # Jobs that are not started here are sent again, or released, by the next poll.
         if self._loop.time() >= until_s:

@@ -10,6 +10,7 @@ from ropewalk.core.pausable import Pausable
 from ropewalk.runtime.calls.placed_partition import PlacedPartition
 from ropewalk.runtime.calls.remote_partition import RemotePartition
 from ropewalk.runtime.service.extensions import ExtensionKey
+from ropewalk.storage.ports.engine import Engine
 
 IS_BACKGROUND: Final = ContextVar("ropewalk_is_background", default=False)
 """True in a node's own jobs. Their calls are not traffic, and make no release lead."""
@@ -93,6 +94,10 @@ class DeployRules(Protocol):
 
     async def check_remotely(self, leader: RemotePartition) -> RemoteCheck:
         """Check this code against a leader's stored schema. Raises Rejected if it must not start."""
+        ...
+
+    async def absent_partitions(self, replicas: Mapping[str, Partition], engine: Engine) -> Mapping[str, Partition]:
+        """Return private copies of the partitions that `refusal` needs besides a node's running replicas."""
         ...
 
     def refusal(self, replicas: Mapping[str, Partition]) -> Pausable[str]:

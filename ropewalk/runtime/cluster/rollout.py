@@ -99,6 +99,7 @@ class Rollout:
         self._common_refusal = ""
         self._checked_terms: dict[str, int] = {}
         self._checked_positions: list[int] = []
+        self._has_checked_copies = False
         self._check_due_s = 0.0
         self._topic = f"rollout/{app}"
         rpc.note_handlers[self._topic] = self._answer_note
@@ -370,7 +371,8 @@ class Rollout:
         terms = {each.log_name: each.partition.term for each in outdated}
         positions: list[int] = [each.partition.applied.position for each in self._all_replicas]
         began_s = self._now_s()
-        if terms == self._checked_terms and (positions == self._checked_positions or began_s < self._check_due_s):
+        is_unchanged = positions == self._checked_positions and not self._has_checked_copies
+        if terms == self._checked_terms and (is_unchanged or began_s < self._check_due_s):
             return
         self._own_refusal = await self._check_running(outdated)
         self._checked_terms = terms
@@ -395,7 +397,10 @@ class Rollout:
             if not are_running or terms != [each.partition.term for each in outdated]:
                 raise NotAccepted("A replica or its leader has changed during the check of rows.")
 
-        return await run_in_slices(self.rules.refusal(checked), after_pause=ensure_current)
+        copies = await self.rules.absent_partitions(checked, self._replicas.engine)
+        self._has_checked_copies = bool(copies)
+        ensure_current()
+        return await run_in_slices(self.rules.refusal({**checked, **copies}), after_pause=ensure_current)
 
     def _releases(self) -> Releases:
         gone = {name for name, since_s in self._silent_since_s.items() if self._now_s() >= since_s + RESUME_AFTER_S}

@@ -117,7 +117,7 @@ class ReplicaSet:
         self.check_log: Callable[[str, int, Log], Awaitable[None]] | None = None
         """A function that may refuse a start. It gets the service's name, and a partition's number and log."""
         self.count_nodes: Callable[[], int] = lambda: 1
-        self._engine = engine
+        self.engine = engine
         self._holds_work = False
         self._held_machines = WeakSet[Interlocked]()
         self._bounds, self._now_ns, self._accept_replay, self._opinions = bounds, now_ns, accept_replay, opinions
@@ -186,7 +186,7 @@ class ReplicaSet:
     @asynccontextmanager
     async def _detecting_failures(self, *, is_system: bool) -> AsyncIterator[None]:
         """Run heartbeats and pings during the block. A system service uses those of the node that it runs in."""
-        key = id(self._engine)
+        key = id(self.engine)
         if is_system and key in _DETECTORS:
             self._writer, self._heartbeats, self._leader_watch = _DETECTORS[key]
             yield
@@ -218,7 +218,7 @@ class ReplicaSet:
         partitions = [await self._open(service, self._identity(service, each)) for each in created if is_wanted(each)]
         if view.can_grow and (
             logs > service.partitions
-            or (self._worker is None and await has_records(self._engine, service.name, service.partitions))
+            or (self._worker is None and await has_records(self.engine, service.name, service.partitions))
         ):
             await _check_written(partitions)
         if len(partitions) == service.partitions:
@@ -246,7 +246,7 @@ class ReplicaSet:
         if self._worker is None and (check_start := START_CHECK.of(service)) is not None:
             active = [each for each in partitions if each.identity.partition < count_of(view.partitioning)]
             running = [each.partition for each in self.local.values()]
-            await check_start([each.partition for each in active], self._engine, running)
+            await check_start([each.partition for each in active], self.engine, running)
         if partitions:
             self._new_services.update(NEW_COMPANIONS.of(service)([each.partition for each in partitions]))
         # Before they lead: an app writes its schema at once, which is no sign of an earlier run.
@@ -300,7 +300,7 @@ class ReplicaSet:
         """Load a partition before its service starts, and delete it again. Raises as `start` does."""
         identity = self._identity(service, number)
         try:
-            storage = await self._engine.open(service.name, number)
+            storage = await self.engine.open(service.name, number)
             copy = Partition(service.machine(storage.shelf, identity.place))
             with _named(identity.log_name):
                 await recover(copy, storage, identity.place)
@@ -347,9 +347,9 @@ class ReplicaSet:
         """Give up a replica that was opened, but never ran."""
         if partition is not None:
             partition.metrics.hide()
-        if isinstance(self._engine, PlacingEngine):
+        if isinstance(self.engine, PlacingEngine):
             # Or its hold would keep the log from being trimmed.
-            await self._engine.drop_replica(identity.service, identity.partition)
+            await self.engine.drop_replica(identity.service, identity.partition)
 
     async def drop(self, log: str) -> None:
         """Send a partition's calls to its leader from now on, and delete its replica here."""
@@ -360,7 +360,7 @@ class ReplicaSet:
         await self._stop(partition, saves=False)
         self._stopping.discard(partition)
         partition.metrics.hide()
-        await cast(PlacingEngine, self._engine).drop_replica(placed.identity.service, placed.identity.partition)
+        await cast(PlacingEngine, self.engine).drop_replica(placed.identity.service, placed.identity.partition)
 
     async def deliver(self, delivery: Delivery) -> int:
         """Pass messages to their partition: see `ropewalk.net.transport.Transport`."""
@@ -466,7 +466,7 @@ class ReplicaSet:
             partition.run_query = runner(partition, lambda number: self._handle(log_name(service.name, number)))
 
     async def _open_storage(self, service: Service, identity: Identity) -> tuple[Machine, Storage]:
-        storage = await self._engine.open(service.name, identity.partition)
+        storage = await self.engine.open(service.name, identity.partition)
         machine = self._machine(service, storage, identity)
         if identity.partition == 0 and service.partitions > 1:
             # Before a place is made for a partition that the service was not created with.

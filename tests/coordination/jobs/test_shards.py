@@ -3,15 +3,18 @@
 from collections import Counter, defaultdict, deque
 from pathlib import Path
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 from msgspec.msgpack import decode, encode
 
 from ropewalk.coordination.jobs import messages as m
 from ropewalk.coordination.jobs.machine import JobMachine
-from ropewalk.coordination.jobs.routing import merged_queues
+from ropewalk.coordination.jobs.routing import QueueRouter, merged_queues
 from ropewalk.core.lsm.ordered_store import OrderedStore
 from ropewalk.core.machine import NO_ID, Batch, Received, Request
+from ropewalk.storage.ports.read_levels import STRONG
+from ropewalk.testing.virtual_time import run_virtual
 
 S = 10**9
 SHARDS = 1, 2
@@ -54,8 +57,8 @@ class Queues:
         while lanes := [lane for lane, letters in self.mail.items() if letters]:
             self.deliver(*lanes[0])
 
-    def enqueue(self, id_, number):
-        self.send(m.Enqueue(id_, "mail", b"{}", settings=MAIL, issued=m.Issued(), nonce=1), number)
+    def enqueue(self, id_, number, priority=0):
+        self.send(m.Enqueue(id_, "mail", b"{}", priority=priority, settings=MAIL, issued=m.Issued(), nonce=1), number)
 
     def poll(self, number, limit=100, outcome=None):
         """Report all of a worker's jobs with an outcome, or keep them, and return the ids of its new ones."""
@@ -111,7 +114,7 @@ def test_a_backlog_goes_to_the_other_workers_only_as_fast_as_they_take_it():
         q.deliver_all()
 
 
-@pytest.mark.parametrize("cause", ["pause", "priority", "limit"])
+@pytest.mark.parametrize("cause", ["pause", "limit"])
 def test_a_queue_that_needs_an_order_leaves_the_shards(cause):
     q = Queues()
     q.enqueue("running", 1)
@@ -121,17 +124,116 @@ def test_a_queue_that_needs_an_order_leaves_the_shards(cause):
     q.deliver_all()
     changes = {
         "pause": m.PauseQueue("mail"),
-        "priority": m.Enqueue("urgent", "mail", b"{}", priority=1),
         "limit": m.Define([m.QueueSettings("mail", at_once=1)], []),
     }
     q.submit(changes[cause])
     q.deliver_all()
     q.enqueue("late", 2)
     q.deliver_all()
-    assert (q.poll(2), q.poll(0)) == ([], ["urgent", "waiting", "late"] if cause == "priority" else [])
+    assert (q.poll(2), q.poll(0)) == ([], [])
     q.poll(1, outcome=m.AttemptOutcome.DONE)
     q.deliver_all()
     assert q.poll(0) == (["waiting"] if cause == "limit" else [])
+
+
+def test_a_backlog_moves_on_while_partition_0_keeps_getting_other_jobs():
+    q = Queues()
+    for number in range(300):
+        q.enqueue(str(number), 1)
+    q.write(1, mail=[Received("app/0", each) for each in q.mail.pop(("app/0", 1))])
+    q.time_ns += S
+    q.write(1)
+    q.deliver_all()
+    q.time_ns += 1
+    q.submit(m.Enqueue("keyed", "mail", b"{}"))
+    assert len(q.poll(0, 200)) == 200
+    q.deliver_all()
+    assert q.poll(0, 1_000) == ["keyed", *map(str, range(200, 300))]
+
+
+@pytest.mark.parametrize("priority", [1, -1])
+def test_only_a_backlog_with_a_negative_priority_stops_the_shards_and_only_while_it_lasts(priority):
+    q = Queues()
+    q.submit(m.Enqueue("ranked", "mail", b"{}", priority=priority))
+    q.deliver_all()
+    assert q.machines[1].local_queues == ["mail"]
+    q.time_ns += S
+    q.write(0)
+    q.deliver_all()
+    q.enqueue("plain", 1)
+    q.deliver_all()
+    assert (q.poll(1), q.poll(0)) == ((["plain"], ["ranked"]) if priority > 0 else ([], ["plain", "ranked"]))
+    q.deliver_all()
+    assert q.machines[1].local_queues == ["mail"]
+
+
+def test_a_queue_is_split_off_once_its_jobs_have_left_the_shards():
+    q = Queues()
+    q.enqueue("running", 1)
+    q.deliver_all()
+    q.poll(1)
+    q.enqueue("waiting", 2)
+    assert q.submit(m.SplitQueue("mail")) == m.Changed(1)
+    q.deliver_all()
+    assert q.read(m.GetSplit(), m.SplitState).copying == "mail"
+    q.poll(1, outcome=m.AttemptOutcome.DONE)
+    q.enqueue("late", 2)
+    q.deliver_all()
+    assert (q.poll(2), q.poll(3), q.depth().done) == ([], ["waiting", "late"], 1)
+
+
+class Handle:
+    """A partition of `Queues` for a router. Its mail arrives only while a caller waits for that."""
+
+    def __init__(self, q, number):
+        self.q, self.number, self.log_name = q, number, f"jobs/{number}"
+
+    async def submit(self, requests, **_):
+        commands = [decode(each.command, type=m.Command) for each in requests]
+        return SimpleNamespace(replies=self.q.write(self.number, commands).replies)
+
+    async def read(self, query, **_):
+        return SimpleNamespace(answer=self.q.machines[self.number].read(query))
+
+    async def last_sent(self, _):
+        return 1
+
+    async def last_accepted(self, sender):
+        while self.q.mail[sender, self.number]:
+            self.q.deliver(sender, self.number)
+        return 1
+
+
+class Handles:
+    def __init__(self, q):
+        self.partitions = [Handle(q, number) for number in range(3)]
+
+
+@pytest.mark.parametrize("request_", ["cancel", "show", "list", "count"])
+def test_a_request_finds_a_job_that_is_on_its_way_back_once(request_):
+    async def ask():
+        router = QueueRouter(Handles(q), 5)
+        match request_:
+            case "cancel":
+                changed = await router.submit(m.CancelJobs(["a", "b"]))
+                assert (changed.count, changed.unchanged["b"].reason) == (1, "unknown_job")
+            case "show":
+                assert (await router.read(m.GetJob("a"), m.JobView | None, STRONG)).failures == 1
+            case "list":
+                [job] = (await router.read(m.ListJobs(), m.JobPage, STRONG)).items
+                assert job.number == number
+            case "count":
+                [queue] = await router.read(m.ListQueues(), list[m.QueueView], STRONG)
+                assert queue.delayed == 1
+
+    q = Queues()
+    q.enqueue("a", 1)
+    q.deliver_all()
+    q.poll(1)
+    number = q.jobs("a")[0].number
+    q.poll(1, outcome=m.AttemptOutcome.FAILED)
+    assert q.jobs("a") == []
+    run_virtual(ask())
 
 
 def checked_history(seed, steps=300):
@@ -153,7 +255,8 @@ def checked_history(seed, steps=300):
         ]:
             case "job":
                 ids.append(f"j{step}")
-                q.enqueue(ids[-1], draw.choice([0, *SHARDS, *SHARDS]))
+                number = draw.choice([0, *SHARDS, *SHARDS])
+                q.enqueue(ids[-1], number, priority=0 if number else draw.choice([0, 0, 1, -1]))
                 if draw.random() < 0.2:
                     cancelled.add(ids[-1])
                     q.send(m.CancelJobs(ids[-1:], m.A_COMMAND, issued=m.Issued("app", q.time_ns)), 0)

@@ -35,6 +35,8 @@ class StoredApp(NamedTuple):
     queue: "Sequence[JobMachine] | None"
     journal: Machine | None
     others: Sequence[Partition]
+    running_queue: Sequence[Partition] = ()
+    """The partitions of the `queue`, if the jobs on their way between them have not been delivered."""
 
 
 def check_deploy(code: Registry, stored: StoredApp, *, partitions: int = 1) -> None:
@@ -69,7 +71,13 @@ def refusals(
         from ropewalk.app.node.preflight.jobs import job_problems
 
         reasons += job_problems(
-            code, stored.partitions, stored.queue, stored.journal, senders=stored.others, deploy=deploy
+            code,
+            stored.partitions,
+            stored.queue,
+            stored.journal,
+            senders=stored.others,
+            undelivered=stored.running_queue,
+            deploy=deploy,
         )
     return list(dict.fromkeys(reasons))
 

@@ -24,6 +24,7 @@ from ropewalk.runtime.calls.placed_partition import PlacedPartition
 from ropewalk.runtime.calls.remote_partition import RemotePartition
 from ropewalk.runtime.cluster.deploy_rules import RemoteCheck
 from ropewalk.runtime.partition.local import LocalPartition
+from ropewalk.storage.ports.engine import Engine
 
 if TYPE_CHECKING:
     from ropewalk.coordination.jobs.machine import JobMachine
@@ -96,6 +97,15 @@ class AppDeployRules:
             return RemoteCheck.NEEDS_COPY
         return RemoteCheck.FITS
 
+    async def absent_partitions(self, replicas: Mapping[str, Partition], engine: Engine) -> Mapping[str, Partition]:
+        """Return private copies of the partitions that `refusal` needs besides a node's running replicas."""
+        own = [each for each in replicas.values() if _is_active_app(each) and each.machine.name == self._code.name]
+        if not any(cast(AppMachine, each.machine).has_stored_jobs for each in own):
+            return {}
+        from ropewalk.app.node.preflight.jobs import absent_queue_partitions
+
+        return await absent_queue_partitions(self._code, own, replicas, engine)
+
     def refusal(self, replicas: Mapping[str, Partition]) -> Pausable[str]:
         """Return why a fresh start on a node's running replicas would be refused, or an empty text."""
         code = self._code
@@ -103,16 +113,15 @@ class AppDeployRules:
         own = [each for each in apps if each.machine.name == code.name]
         if not own:
             return ""
-        queue = [
-            cast("JobMachine", each.machine) for each in replicas.values() if each.machine.name == f"{code.name}-jobs"
-        ]
+        queue = [each for each in replicas.values() if each.machine.name == f"{code.name}-jobs"]
         journal = replicas.get(log_name(f"{code.name}-workflows", 0))
         stored = StoredApp(
             [cast(AppMachine, each.machine) for each in own],
             own,
-            queue or None,
+            [cast("JobMachine", each.machine) for each in queue] or None,
             None if journal is None else journal.machine,
             [each for each in apps if each not in own],
+            queue,
         )
         reasons = yield from refusals(code, stored)
         return " ".join(reasons)

@@ -36,9 +36,10 @@ from ropewalk.app.state_machine.deploys.schema_history import has_run
 from ropewalk.app.state_machine.deploys.waiting_values import call_problem, fits_by_plan, is_affected
 from ropewalk.app.state_machine.state import AppState
 from ropewalk.coordination.jobs import messages
-from ropewalk.coordination.jobs.client import SUFFIX, queue_log
+from ropewalk.coordination.jobs.client import SUFFIX
 from ropewalk.coordination.jobs.machine import JobMachine
 from ropewalk.coordination.jobs.messages import Stamped
+from ropewalk.coordination.jobs.shards import start_in
 from ropewalk.coordination.workflows.limits import RUNS_PAGE_MAX
 from ropewalk.coordination.workflows.messages import (
     Answer,
@@ -102,30 +103,59 @@ async def affected_logs(
 
 async def recovered_queue(engine: Engine, app_name: str) -> list[JobMachine]:
     """Return private copies of the partitions of an app's job queues, with the jobs that were on their way there."""
+    first, *others = await _queue_partitions(engine, app_name, {})
+    machines = [cast(JobMachine, each.machine) for each in (first, *others)]
+
+    def deliver(sender: Partition, receiver: Partition, later: Sequence[Message] = ()) -> Sequence[Message]:
+        source, log = (_log_of(each) for each in (sender, receiver))
+        after = receiver.mailbox.taken_in(source)
+        _, letters = sender.mailbox.letters(log, after=after, count_max=2**31, bytes_max=2**63)
+        commands = [*(each.command for each in letters), *(each.command for each in later if each.to == log)]
+        mail = [Received(source, each) for each in commands]
+        batch = Batch(receiver.applied.position, receiver.time_ns, (), mail, JobMachine.version)
+        return receiver.machine.apply(batch).sent
+
+    # Partition 0 passes a returned job on if its queue is split off.
+    shards = [others[number - 1] for number in machines[0].shards]
+    passed_on = [message for shard in shards for message in deliver(shard, first)]
+    for other in others:
+        # A shard must not return further jobs, which nothing would deliver.
+        if not cast(JobMachine, other.machine).is_shard:
+            deliver(first, other, passed_on)
+    return machines
+
+
+async def absent_queue_partitions(
+    code: Registry, partitions: Sequence[Partition], replicas: Mapping[str, Partition], engine: Engine
+) -> dict[str, Partition]:
+    """Return private copies of the queue's partitions that are not among the replicas, if a job may not fit."""
+    if not _suspects(code, partitions, "job"):
+        return {}
+    queue = {_log_of(each): each for each in await _queue_partitions(engine, code.name, replicas)}
+    return {log: each for log, each in queue.items() if log not in replicas}
+
+
+async def _queue_partitions(engine: Engine, app_name: str, replicas: Mapping[str, Partition]) -> list[Partition]:
+    """Return each partition's replica, or else a copy. They are read in the order in which jobs move between them."""
 
     async def recovered(number: int) -> Partition:
         place = PartitionId(f"{app_name}{SUFFIX}", number)
+        if place.log_name in replicas:
+            return replicas[place.log_name]
         storage = await engine.open(place.service, number)
         partition = Partition(JobMachine(place.service, open_store(storage.shelf, "jobs"), number))
         await recover(partition, storage, place)
         return partition
 
     first = await recovered(0)
-    machines, sender = [cast(JobMachine, first.machine)], queue_log(app_name)
-    for number in range(1, machines[0].topology.logs):
-        other, log = await recovered(number), log_name(first.machine.name, number)
-        _, letters = first.mailbox.letters(
-            log, after=other.mailbox.taken_in(sender), count_max=2**31, bytes_max=2**63
-        )
-        mail = [Received(sender, each.command) for each in letters]
-        other.machine.apply(Batch(other.applied.position, other.time_ns, (), mail, JobMachine.version))
-        machines.append(cast(JobMachine, other.machine))
-        _, letters = other.mailbox.letters(
-            sender, after=first.mailbox.taken_in(log), count_max=2**31, bytes_max=2**63
-        )
-        if returned := [Received(log, each.command) for each in letters if machines[-1].is_shard]:
-            first.machine.apply(Batch(first.applied.position, first.time_ns, (), returned, JobMachine.version))
-    return machines
+    if shards := {number: await recovered(number) for number in cast(JobMachine, first.machine).shards}:
+        first = await recovered(0)
+    logs = cast(JobMachine, first.machine).topology.logs
+    return [first, *[shards.get(number) or await recovered(number) for number in range(1, logs)]]
+
+
+def _log_of(queue: Partition) -> str:
+    return cast(JobMachine, queue.machine).place.log_name
 
 
 async def recovered_journal(engine: Engine, app_name: str) -> Machine:
@@ -144,11 +174,13 @@ def job_problems(
     journal: Machine | None = None,
     *,
     senders: Sequence[Partition] = (),
+    undelivered: Sequence[Partition] = (),
     deploy: Deploy | None = None,
 ) -> list[str]:
     """Return why the code can't run jobs or runs that have not ended, once for each name.
 
-    `senders` are the partitions of other apps, whose outboxes count too.
+    `senders` are the partitions of other apps, whose outboxes count too. So do those of the queue's partitions that
+    have `undelivered` mail.
     """
     found, app_name = [], partitions[0].machine.name
     deploy = deploy or Deploy(cast(AppState, partitions[0].machine).schema)
@@ -159,6 +191,10 @@ def job_problems(
             for each in _in_transit([*partitions, *senders], log_name(app_name + SUFFIX, number), messages.Command)
             if isinstance(each, messages.Enqueue)
         ]
+        for partition in undelivered:
+            for to in partition.mailbox.receivers():
+                letters = partition.mailbox.letters(to, after=0, count_max=2**31, bytes_max=2**63)[1]
+                sent += filter(None, (start_in(each.command) for each in letters))
         shards = [each for each in queue if each.is_shard]
         owners = {name: each for each in queue if not each.is_shard for name in each.unended_counts()}
         counts = Counter({name: each.unended_counts()[name] for name, each in owners.items()})
@@ -167,7 +203,7 @@ def job_problems(
         for name in _suspects(code, partitions, "job", counts):
             rows = chain(
                 (Stamped(each.arguments, each.stamp) for each in sent if each.queue == name),
-                owners.get(name, queue[0]).unended_arguments(name),
+                owners[name].unended_arguments(name) if name in owners else (),
                 *(each.unended_arguments(name) for each in shards),
             )
             passed = with_progress(rows, f"Checking the runs of {name}", counts[name])

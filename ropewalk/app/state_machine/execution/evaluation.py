@@ -53,7 +53,6 @@ from ropewalk.app.database.transactions.history import record_versions
 from ropewalk.app.database.transactions.inbox import INBOX, ORDERED
 from ropewalk.app.database.transactions.link_gate import LinkLease
 from ropewalk.app.database.transactions.queue import due_ns_of
-from ropewalk.app.database.transactions.relays import PlainJob
 from ropewalk.app.database.transactions.seeds import with_time
 from ropewalk.app.database.transactions.transaction import CURRENT, Deferred, Parked, Transaction, too_large
 from ropewalk.app.database.transactions.unique_keys import KeyClaimed
@@ -469,12 +468,13 @@ class AppEvaluation:
                 self.reply(self.repeated(command, reply_to_retry(self, command, caller, entry)))
                 return None
         if name in commands and request_id != NO_ID and (commands[name].is_internal or not call.seed):
-            seed = request_id
+            seed, kind = request_id, messages.StampedCall
             # Only a schedule or a step sends an internal command, and neither uses an id twice.
             if not (commands[name].is_internal or commands[name].has_unique_key):
                 # Another partition may run the same id with other arguments.
                 seed = (self.key_epoch or self.read_key_epoch()) + call.partition_key.encode() + request_id
-            call = messages.StampedCall(name, call.arguments, call.partition_key, seed, call.stamp)
+                kind = messages.NewCall
+            call = kind(name, call.arguments, call.partition_key, seed, call.stamp)
         try:
             reply = messages.RESULT + self._runner.run(call, len(replies) + 1, caller, waiter, request_id)
             # A result that was converted for its caller has its own mark.
@@ -715,8 +715,8 @@ class AppEvaluation:
         results = self.results
         results.events.extend(events)
         results.published_by.extend([cause] * len(events))
-        if shard := self._leader.applied.job_shard:
-            sent = [Message(shard.get(m.to, m.to), m.command) if type(m) is PlainJob else m for m in sent]
+        if (route_jobs := self._leader.applied.route_jobs) is not None:
+            sent = route_jobs(sent)
         results.sent.extend(sent)
         results.sent_by.extend([cause] * len(sent))
 

@@ -1,0 +1,48 @@
+"""The load of `parcels`: jobs and workflows on several partitions, whose shards open after the last upgrade."""
+
+import signal
+
+from ropewalk.coordination.jobs.limits import QUEUE_PARTITIONS_MAX
+from tests.rolling_upgrade import parcels
+from tests.rolling_upgrade.cluster import NODES
+from tests.rolling_upgrade.workloads import Workload
+from tests.waiting import until
+
+
+class Parcels(Workload):
+    command = "serve parcels:app --partitions {partitions}"
+    weight = 4
+
+    async def call(self, node, number):
+        body = {"id": f"call/{number}", "number": number}
+        return (await self.cluster.send(node, "/commands/send", body, f"call-{number}"))["reply"]
+
+    async def after_upgrade(self, node):
+        if node < NODES[-1]:
+            assert not await self.shards_with_jobs()
+            return
+        await until(self.has_jobs_in_several_shards, every_s=1)
+        await self.cluster.restart(0, "new", signal.SIGKILL)
+        assert await self.cluster.becomes_healthy(0)
+
+    async def shards_with_jobs(self):
+        newest = (await self.cluster.send(0, "/jobs?queue=label"))["items"]
+        # Until a queue has several partitions, its jobs are numbered from 1.
+        return {each["number"] % QUEUE_PARTITIONS_MAX for each in newest if each["number"] > 2**40} - {0}
+
+    async def has_jobs_in_several_shards(self):
+        return len(await self.shards_with_jobs()) > 1
+
+    def expected(self, replies):
+        scans = {f"{kind}/{number}": 1 for kind in parcels.KINDS for number in replies}
+        return scans | {id_: ["done"] for id_ in replies.values()}
+
+    async def observed(self, node):
+        observed, after = (await self.cluster.read(node, "/queries/counts", {}))["answer"], ""
+        while after is not None:
+            page = await self.cluster.read(node, f"/jobs?queue=label&after={after}")
+            for job in page["items"]:
+                if job["id"].startswith("label:"):
+                    observed.setdefault(job["id"], []).append(job["state"])
+            after = page["next"]
+        return observed
