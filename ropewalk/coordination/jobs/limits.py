@@ -59,8 +59,8 @@ QUEUES_MAX: Final = 2_000
 QUEUE_PARTITIONS_MAX: Final = 64
 """Maximum number of partitions for a service's queues. A job's number has six bits for its partition."""
 
-SHARDS_FROM_JOBS_A_SECOND: Final = 1_000
-"""The rate of jobs without limits from which an app's processes each get a shard of the queue."""
+SHARDS_FROM_A_SECOND: Final = 1_000
+"""Default rate of commands' jobs from which an app's processes each get a shard of the queue."""
 
 TRIES_MAX: Final = 100
 """Maximum `tries` of a job. The error of each is stored with it."""

@@ -30,11 +30,11 @@ _MEMBERS_S: Final = 5.0
 class ShardSender(NamedTuple):
     """An app's side of its shards.
 
-    `rate_min` returns the plain jobs a second from which shards open. `send_to` has a node's commands send the plain
-    jobs of some queues to a log, and all others to partition 0.
+    `rate_min` returns the plain jobs a second from which shards open, or 0. `send_to` has a node's commands send the
+    plain jobs of some queues to a log, and all others to partition 0.
     """
 
-    rate_min: Callable[[], float]
+    rate_min: Callable[[], int]
     send_to: Callable[[Node, str, Collection[str]], None]
 
 
@@ -45,7 +45,7 @@ async def open_shards_when_busy(node: Node, queues: Node, sender: ShardSender) -
         machine = _machine_of(queues.replicas[0])
         before = machine.plain_starts
         await asyncio.sleep(_RATE_S)
-        if machine.plain_starts - before < sender.rate_min() * _RATE_S:
+        if not 0 < sender.rate_min() * _RATE_S <= machine.plain_starts - before:
             continue
         with suppress(NotAccepted, OutcomeUnknown):
             count = min(len(node.partitions), len(await node.cluster.members()))

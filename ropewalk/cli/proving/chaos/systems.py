@@ -43,7 +43,8 @@ def own_on_nodes(name: str, service: Service, command_of: CommandOf | None) -> C
 def app_on_nodes(name: str, app: App, *, has_access: bool, partitions: int | None = None) -> ChaosTarget:
     """Return the target for a user's app. `name` is MODULE:APP."""
     workload = AppWorkload(app, PROVER if has_access else None, partitions=partitions)
-    words = ["serve", name, *(["--partitions", str(partitions)] if partitions else [])]
+    # The checks replay the logs that exist at the start.
+    words = ["serve", name, "--shards-from", "0", *(["--partitions", str(partitions)] if partitions else [])]
     return ChaosTarget(words, workload.service, workload, app.code if has_access else None)
 
 
