@@ -146,13 +146,15 @@ SUBJECTS: Final = (
         "their code. All threads count, and each replica writes a checkpoint in the one measured round. A bound is "
         "no rate: it leaves out the network, clients and the engine's servers. Each worker or node has one partition "
         "and 128 callers, or 256 if all share one partition. Keys are random. Jobs are empty, and a workflow has a "
-        "command and an empty step. Eight independent servers check the method, and should give 8. "
+        "command and an empty step. Their load first runs until it has opened a shard for each process. "
+        "Eight independent servers check the method, and should give 8. "
         "Real rates are on the real clock. **The figures of commit 1784de19 are by an earlier method**, without the "
         "slow clock, and from before followers ran commands.",
     ),
     Subject(
         "Other deployments of several processes",
-        "scale-out-connect scale-out-router scale-out-callers scale-out-small scale-out-postgresql scale-out-gains",
+        "scale-out-connect scale-out-router scale-out-callers scale-out-small scale-out-postgresql scale-out-gains "
+        "scale-out-gains-nodes",
         "Bounds are as in the row `scale-out`, and a *share* is a bound divided by the number of workers or nodes. "
         "With `app.connect`, the independent server has such a client too. TLS comes with an API key.",
     ),
@@ -201,7 +203,7 @@ SUBJECTS: Final = (
     ),
     Subject(
         "Clusters",
-        "cluster-postgresql cluster-etcd cluster machines streams scaling idle-cluster resizing",
+        "cluster-postgresql cluster-etcd cluster machines streams scaling idle-cluster resizing nine-nodes",
         "All nodes and NATS servers run on this one machine, and share its cores and disk. The peers also sync each "
         "write on a second server. When a node or a machine (a node with its NATS server) is killed or stopped with "
         "SIGSTOP, clients ask the next node with the same ids.",

@@ -58,8 +58,8 @@ class Load(NamedTuple):
     backlog_max: int = 0
     method: str = "POST"
     is_limited: bool = False
-    warm_up: float = 0.4
-    """The length of the warm-up, against that of the round."""
+    opens_shards_of: str = ""
+    """The suffix of the app's companion that gives each process a shard under this load."""
 
 
 ONE_ROW = Load("commands on one row", "/commands/one_row", points=1)
@@ -68,7 +68,7 @@ TENANTS = Load("commands of tenants on two random rows", "/commands/league_match
 TIMED = Load("commands on two random rows, with an insert and app.now()", "/commands/timed_match", timed_match)
 ZIPF = Load("commands on two rows from Zipf 0.99", "/commands/two_rows", two_popular_players)
 HOT_ROW = Load("commands on a random row and one hot row", "/commands/two_rows", one_rival)
-JOB = Load("commands that enqueue a job", "/commands/job", points=1, backlog_max=256, warm_up=4)
+JOB = Load("commands that enqueue a job", "/commands/job", points=1, backlog_max=256, opens_shards_of="-jobs")
 WORKFLOW = Load("commands that start a workflow", "/commands/workflow", points=2, backlog_max=96)
 QUERY = Load("queries of one row", "/queries/query")
 QUERY_BY_GET = Load(

@@ -23,6 +23,9 @@ from ropewalk.host.open_files import raise_open_files
 _CONTROLS = 2
 _DRAIN_MAX_S = 120
 
+_SPREAD_MAX_S = 20
+"""How long a load may take on the slow clock to give each process a shard. It is then measured in any case."""
+
 
 class Capacity(NamedTuple):
     """The processor times for one call of a shape, with all threads. A job's or a run's end belongs to its call.
@@ -99,7 +102,7 @@ async def _measure(setting: Setting, shape: Shape, loads: Sequence[Load]) -> lis
         capacities = []
         for load in loads:
             setting.tell(f"{shape.processes} {shape.kind}: {load.words}")
-            capacities.append(await _round(setting, clock, load, own, controls))
+            capacities.append(await _round(setting, clock, load, shape, own, controls))
         for deployment in *own, *controls:
             deployment.check()
         return capacities
@@ -113,7 +116,12 @@ def _clock_factor(deployments: Sequence[Deployment]) -> int:
 
 
 async def _round(
-    setting: Setting, clock: SlowClock, load: Load, own: Sequence[Deployment], controls: Sequence[Deployment]
+    setting: Setting,
+    clock: SlowClock,
+    load: Load,
+    shape: Shape,
+    own: Sequence[Deployment],
+    controls: Sequence[Deployment],
 ) -> Capacity:
     everything = [*own, *controls]
     slow_s = setting.scale.rounds * setting.scale.seconds / 4
@@ -131,7 +139,12 @@ async def _round(
     metrics, idle = sum((each.metrics() for each in own), Counter[str]()), read()
     for deployment, reading in zip(everything, idle, strict=True):
         _start(deployment, clock, load, reading)
-    await run(load.warm_up - 0.4)
+    if load.opens_shards_of and shape.has_shards:
+        ends_s, leaders = time.monotonic() + _SPREAD_MAX_S * clock.factor, 0
+        while leaders < shape.processes and time.monotonic() < ends_s:
+            counting = asyncio.to_thread(own[0].leaders_of, load.opens_shards_of)
+            leaders, _ = await asyncio.gather(counting, run(0.5 / slow_s))
+        setting.tell(f"{shape.processes} {shape.kind}: {leaders} lead a partition for {load.words}")
     # The first checkpoint stores what came before, and the second as many calls as are measured.
     clock.request_checkpoints()
     await run(0.4)

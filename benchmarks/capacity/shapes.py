@@ -26,6 +26,7 @@ from benchmarks.rows import postgresql
 from benchmarks.rows.scaling import running_cluster
 from benchmarks.serving import ROOT, Served, served
 from ropewalk.advice.measurement.postgresql import USER
+from ropewalk.runtime.cluster import Member
 
 _APP = "benchmarks.capacity.served_app:app"
 POLL_S = 0.005
@@ -52,6 +53,11 @@ class Shape(NamedTuple):
     """True for TLS and API keys."""
     tree: Path = ROOT
     """The source that the processes run."""
+
+    @property
+    def has_shards(self) -> bool:
+        """True if a load of jobs or runs opens shards. Release 0.10.0 has none."""
+        return self.tree == ROOT and self.kind != "independent servers" and 1 not in (self.processes, self.partitions)
 
     @property
     def control(self) -> "Shape":
@@ -92,6 +98,11 @@ class Deployment:
                 if name.endswith(("_total", "_count")):
                     totals[name] += int(float(line.rpartition(" ")[2]))
         return totals
+
+    def leaders_of(self, suffix: str) -> int:
+        """Return how many processes lead a partition of one of the app's companions."""
+        members = msgspec.convert(self.servers[0].get("/cluster")["members"], list[Member])
+        return sum(any(log.startswith(f"{players.app.name}{suffix}/") for log in each.leading) for each in members)
 
     def check(self) -> None:
         """Raise AssertionError unless the scores show that each answered command took effect once."""

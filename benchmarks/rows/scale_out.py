@@ -139,15 +139,23 @@ def run_postgresql(setting: Setting) -> Result:
     return Result(bounds(setting, "3 nodes on PostgreSQL", shape, [ONE_ROW, QUERY, JOB, WORKFLOW]))
 
 
-def run_gains(setting: Setting) -> Result:
-    """Measure eight workers and six nodes against those of release 0.10.0."""
-    measures, loads = [], [*_GAINS]
-    for column, shape in enumerate((_WORKERS, _NODES)):
-        before = measure(setting, shape._replace(tree=baseline_tree(_RELEASE)), loads)
-        for load, old, new in zip(loads, before, measure(setting, shape, loads), strict=True):
-            name = f"share of {shape.processes} {shape.kind} against that of release 0.10.0: {load.words}"
-            details = {"release's share": old.share, **new.details}
-            measures.append(Measure(name, "times", new.share / old.share, must=_GAINS[load][column], details=details))
+def run_worker_gains(setting: Setting) -> Result:
+    """Measure eight workers against those of release 0.10.0."""
+    return _gains(setting, _WORKERS, {load: must for load, (must, _) in _GAINS.items()})
+
+
+def run_node_gains(setting: Setting) -> Result:
+    """Measure six nodes against those of release 0.10.0."""
+    return _gains(setting, _NODES, {load: must for load, (_, must) in _GAINS.items()})
+
+
+def _gains(setting: Setting, shape: Shape, musts: Mapping[Load, float]) -> Result:
+    measures, loads = [], [*musts]
+    before = measure(setting, shape._replace(tree=baseline_tree(_RELEASE)), loads)
+    for load, old, new in zip(loads, before, measure(setting, shape, loads), strict=True):
+        name = f"share of {shape.processes} {shape.kind} against that of release 0.10.0: {load.words}"
+        details = {"release's share": old.share, **new.details}
+        measures.append(Measure(name, "times", new.share / old.share, must=musts[load], details=details))
     return Result(measures)
 
 
