@@ -13,7 +13,7 @@ from ropewalk import App, Refuse, open_engine, open_node, this_step
 from ropewalk.app.node.local_backend import EmbeddedBackend
 from ropewalk.app.node.preflight.cluster import AppDeployRules
 from ropewalk.coordination.jobs import client, messages
-from ropewalk.coordination.jobs.worker import CONCURRENCY
+from ropewalk.coordination.jobs.worker import CONCURRENCY, Worker
 from ropewalk.core.mailbox import Retention
 from ropewalk.core.pausable import run_to_end
 from ropewalk.errors import OutcomeUnknown, Rejected
@@ -37,7 +37,7 @@ class Customer:
 def mailer(log, at_once=None):
     app = App("mailer", partitions=3)
     customers = app.table(Customer)
-    app.code.shards_from_rate = 10
+    app.code.shards_from = 10
 
     @app.job(at_once=at_once)
     async def send(id: int, seconds: float, failures: int) -> int:
@@ -91,6 +91,15 @@ class Cluster:
         stack.enter_context(m.app.using_backend(EmbeddedBackend(m.node)))
         self.nodes.append(m)
         return m
+
+    async def kill(self, m):
+        """End a node's leaderships and jobs at once, without a word to the others."""
+        self.nodes.remove(m)
+        m.node.cluster._balancer.leave = lambda: asyncio.sleep(0)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(Worker, "drain", lambda worker, _: asyncio.sleep(0, worker._stop_all()))
+            patch.setattr(Worker, "leave", lambda _: asyncio.sleep(0))
+            await m.stop()
 
     async def depth(self):
         [queue] = await client.read(self.nodes[-1].node, messages.ListQueues(), list[messages.QueueView])
@@ -200,7 +209,7 @@ def test_a_running_nodes_deploy_check_sees_the_jobs_in_shards_of_which_it_has_no
 
 @pytest.mark.usefixtures("network")
 @pytest.mark.parametrize("seed", range(2))
-def test_each_job_ends_once_through_a_split_and_a_rolling_deploy_that_adds_a_limit(seed):
+def test_each_job_ends_once_through_failovers_a_split_and_a_rolling_deploy_that_adds_a_limit(seed):
     async def test(cluster, m):
         draw, ids = Random(seed), {}
 
@@ -213,6 +222,11 @@ def test_each_job_ends_once_through_a_split_and_a_rolling_deploy_that_adds_a_lim
 
         async def change():
             await split(m.node, partitions=4)
+            for _ in range(2):
+                await asyncio.sleep(draw.uniform(1, 5))
+                await cluster.kill(cluster.nodes[0])
+                await asyncio.sleep(draw.uniform(0, 10))
+                await cluster.start()
             for old in cluster.nodes[:3]:
                 await cluster.start(at_once=2)
                 await asyncio.sleep(3)

@@ -147,11 +147,14 @@ class OrderHistory:
         self.note(("restarts", "deploys", "rollbacks")[version - self.version], version)
         killed = self.killed = asyncio.Event()
         self.shop = sys.modules["simulated_shop"] = ModuleType("simulated_shop")
-        self.version, self.shop.provider = version, SimpleNamespace(post=post)
+        self.version, self.shop.provider = version, SimpleNamespace(**self.outside_services(post))
         exec(self.sources[version], vars(self.shop))
         async with self.machine.running(self.shop.app, partitions=self.partitions) as self.node:
             await self.find_lost_orders()
             yield
+
+    def outside_services(self, post):
+        return {"post": post}
 
     async def find_lost_orders(self):
         for order in list(self.orders):

@@ -4,6 +4,7 @@ import pytest
 
 from ropewalk import Refuse
 from tests.effects.histories import OrderHistory
+from tests.effects.sharded_histories import history_of
 from tests.known_seeds import known_first
 
 OMISSIONS = {
@@ -48,6 +49,12 @@ def test_runs_that_continue_as_new_send_each_reminder_once():
     history = OrderHistory(2)
     assert history.run() == [], "Repeat it with: python -m tests.effects --seed 2"
     assert {"reminders", "shipments", "kills"} <= history.totals.keys()
+
+
+def test_letters_in_shards_are_delivered_once_through_splits_lost_disks_and_a_new_limit():
+    history = history_of(11)
+    assert history.run() == [], "Repeat it with: python -m tests.effects --seed 11"
+    assert {"letters in shards", "splits", "releases with a limit", "kills", "lost disks"} <= history.totals.keys()
 
 
 @pytest.mark.third_tier

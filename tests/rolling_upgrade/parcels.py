@@ -1,4 +1,4 @@
-"""An app whose calls each start two jobs and a workflow, and whose queue opens its shards under a small load."""
+"""An app whose calls each start two jobs and a workflow."""
 
 import asyncio
 from dataclasses import dataclass
@@ -9,7 +9,6 @@ from ropewalk import App, Flow, this_step
 KINDS = ("call", "job", "keyed job", "workflow", "step")
 
 app = App("parcels")
-app.code.shards_from_rate = 2
 
 
 @dataclass

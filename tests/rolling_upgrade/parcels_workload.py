@@ -13,6 +13,10 @@ class Parcels(Workload):
     command = "serve parcels:app --partitions {partitions}"
     weight = 4
 
+    def __init__(self, cluster):
+        super().__init__(cluster)
+        cluster.variables["ROPEWALK_SHARDS_FROM"] = "2"
+
     async def call(self, node, number):
         body = {"id": f"call/{number}", "number": number}
         return (await self.cluster.send(node, "/commands/send", body, f"call-{number}"))["reply"]

@@ -142,6 +142,8 @@ def soak(
             attempts.append(valid_attempts(wait(deployment.get, deployment.nodes[0], "/../metrics").text).total())
             report(f"Valid attempts before each crash, and at the end: {attempts}")
             assert any(attempts)
+        if partitions > 1 and nodes * workers > 1:
+            assert "untidy-jobs/2" in wait(deployment.get, deployment.nodes[0], "/../health").text, "no shards"
         check_books(deployment, done)
         wait(is_unlocked, splits.partitions, model.books_of(done).sampled)
         wait(lambda: live_balances() == model.books_of(done).balances)

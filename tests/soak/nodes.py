@@ -29,7 +29,7 @@ class Node:
         self.audit_url = f"https://127.0.0.1:{port}/audit"
         self.words = ["--engine", engine, "--port", str(port), "--access", str(folder / "access/node")]
         # Each crash is a deploy or a rollback, and the leaders are to have mixed releases.
-        self.words += [*options, "--no-lead-on-traffic"]
+        self.words += [*options, "--no-lead-on-traffic", "--shards-from", "1"]
         self.kafka, self.first_release = kafka, first_release
         self.exit_codes, self.is_lost, self.rolls_back = [], False, True
         self.start()
