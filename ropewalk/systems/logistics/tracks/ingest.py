@@ -41,7 +41,7 @@ _NAMES_BYTES_MAX: Final = COMMAND_BYTES_MAX - FIXES_MAX * FIX_BYTES - 65_536
 _SUBMITTED_AT_ONCE: Final = 100
 
 _BATCHERS: Final[WeakValueDictionary[PartitionHandle, RequestBatcher]] = WeakValueDictionary()
-"""The single fixes that are queued or being written. A batcher lives only as long as its tasks do."""
+"""The single fixes that are queued or being written. An idle batcher is garbage, so none keeps a closed partition."""
 
 invariant(_ONE.size == REPORTED.itemsize, "one fix is packed as many are")
 
