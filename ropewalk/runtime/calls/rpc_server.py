@@ -474,8 +474,7 @@ async def _answered(partition: PartitionHandle, asked: wire.LeaderRequest) -> ob
             return await INSPECTIONS[name](cast(LocalPartition, partition), question)
         case wire.Where(follower, readers):
             if readers and isinstance(partition, LocalPartition) and partition.relief is not None:
-                # Its commands are counted apart.
-                partition.relief.note_follower(follower + b"r", readers)
+                partition.relief.note_follower(follower, readers, are_queries=True)
             return await partition.position()
         case _:
             return None

@@ -8,6 +8,7 @@ Checked by: tests/runtime/partition/test_relief.py
 """
 
 import asyncio
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from math import inf
 from typing import Final, TypeVar
@@ -36,8 +37,8 @@ class LeaderRelief:
 
     def __init__(self) -> None:
         self._now_s, self._linger = asyncio.get_running_loop().time, Linger()
-        self._reports: dict[bytes, tuple[float, int]] = {}
-        """When each follower has last reported, and its calls in progress."""
+        self._reports: dict[tuple[bytes, bool], tuple[float, int]] = {}
+        """When each follower has last reported its commands or its queries, and how many were in progress."""
         self._crowded_until_s, self._own_calls = -inf, 0
 
     @property
@@ -50,11 +51,11 @@ class LeaderRelief:
         if calls >= CROWD and self._linger.load() >= 1:
             self._crowded_until_s = self._now_s() + _CROWDED_S
 
-    def note_follower(self, follower: bytes, calls: int) -> None:
-        """Note how many calls a follower has in progress."""
-        if follower not in self._reports:
+    def note_follower(self, follower: bytes, calls: int, *, are_queries: bool = False) -> None:
+        """Note how many commands or queries a follower has in progress."""
+        if (follower, are_queries) not in self._reports:
             self._forget_silent()
-        self._reports[follower] = self._now_s(), calls
+        self._reports[follower, are_queries] = self._now_s(), calls
         self.note_calls(calls)
 
     async def give_way(self, send: Callable[..., Awaitable[T]], deadline_s: float, priority: Priority) -> T:
@@ -72,11 +73,13 @@ class LeaderRelief:
         if callers < CROWD or len(self._reports) < 2 or priority is Priority.CRITICAL:
             return 0.0
         self._forget_silent()
-        counts = [calls for _, calls in self._reports.values()]
+        counts = Counter[bytes]()
+        for (follower, _), (_, calls) in self._reports.items():
+            counts[follower] += calls
         # Beside one follower, the leader's share of the callers is right as it is.
-        delay_s = (sum(counts) - max(counts, default=0)) * _DELAY_PER_CALL_S * self._linger.load()
+        delay_s = (counts.total() - max(counts.values(), default=0)) * _DELAY_PER_CALL_S * self._linger.load()
         return min(delay_s, _DELAY_MAX_S, deadline_s / 10)
 
     def _forget_silent(self) -> None:
         since_s = self._now_s() - _REPORT_S
-        self._reports = {follower: each for follower, each in self._reports.items() if each[0] >= since_s}
+        self._reports = {key: each for key, each in self._reports.items() if each[0] >= since_s}

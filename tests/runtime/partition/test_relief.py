@@ -19,6 +19,7 @@ def test_the_leaders_own_callers_wait_only_for_a_reason(load, followers, silent_
         virtual_loop().simulated_load, relief = load, LeaderRelief()
         for number in range(followers):
             relief.note_follower(b"%d" % number, 10_000)
+            relief.note_follower(b"%d" % number, 10_000, are_queries=True)
         await passed(silent_s)
         return relief.delay_s(CROWD, 10, Priority.INTERACTIVE)
 

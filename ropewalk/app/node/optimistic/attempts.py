@@ -239,7 +239,10 @@ class Attempter:
 
     def _needs_leader(self, name: str) -> bool:
         command: Command[Any, Any] = self.machine.code.commands[name]
-        return command.is_internal or command.has_unique_key or reads_system_clock(command.function)
+        try:
+            return command.is_internal or command.has_unique_key or reads_system_clock(command.function)
+        except Exception:  # noqa: BLE001 - a lazy proxy among its globals may raise anything when it is inspected
+            return True
 
     def run(
         self, requests: Sequence[Request], skipped: Sequence[Verdict | None], tables: Tables, ticket: Ticket | None

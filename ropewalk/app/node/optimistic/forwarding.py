@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Sequence
 from contextvars import copy_context
 from functools import partial
 from itertools import groupby
+from math import inf
 from typing import Any, Final
 
 import msgspec
@@ -33,11 +34,12 @@ from ropewalk.app.node.optimistic.messages import (
     Validated,
     Verdict,
 )
+from ropewalk.app.node.optimistic.sequencing import HOLD_MAX_S
 from ropewalk.app.state_machine.execution.evaluation import Tables
 from ropewalk.core.chain import Head, Position
 from ropewalk.core.limits import DEADLINE_DEFAULT_S, IN_FLIGHT_RECORDS_MAX
 from ropewalk.core.machine import Request
-from ropewalk.errors import Bug, RopewalkError
+from ropewalk.errors import RopewalkError
 from ropewalk.host.linger import Linger
 from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority
 from ropewalk.net.rpc import RpcTransport
@@ -58,6 +60,11 @@ _SPAN_BYTES_MAX: Final = 128
 
 _LINGERS: Final = 2
 """The longest wait for further requests, in multiples of a record's."""
+
+_LATE_TICKET_S: Final = HOLD_MAX_S / 2
+_PAUSE_PER_DELAY: Final = 20
+_PAUSE_MAX_S: Final = 10.0
+"""A sender whose loop was blocked has held all other calls. It then reserves no time for a multiple of that delay."""
 
 _RESULTS: Final = msgspec.msgpack.Decoder(Validated | list[Answers | bytes])
 _RESERVE_TIME: Final = MARK + wire.encode(ReserveTime())
@@ -110,6 +117,7 @@ class AttemptingPartition(RemotePartition):
         self._gathering: dict[_Terms, _Batch] = {}
         self._callers = 0
         """The recent peak of the calls in progress."""
+        self._reserves_from_s = -inf
         self._steps: dict[Position, Sequence[Step]] = {}
         """The leader's steps for the last records with traced calls. Spans would cost it more than those calls."""
 
@@ -123,7 +131,7 @@ class AttemptingPartition(RemotePartition):
 
     def _may_reserve(self, requests: int) -> bool:
         """Return True if a batch is worth holding the leader's other calls for."""
-        return requests >= self.calls_min
+        return requests >= self.calls_min and self._loop.time() >= self._reserves_from_s
 
     def _note_validated(self, attempter: Attempter, validated: Validated) -> None:
         """Take note of the leader's response to a batch."""
@@ -241,8 +249,11 @@ class AttemptingPartition(RemotePartition):
         if not (reads_clock and self._may_reserve(len(names))):
             run(None)
             return
+        asked_s = self._loop.time()
 
         def receive(response: bytes | RopewalkError) -> None:
+            if (delay_s := self._loop.time() - asked_s) >= _LATE_TICKET_S:
+                self._reserves_from_s = self._loop.time() + min(_PAUSE_PER_DELAY * delay_s, _PAUSE_MAX_S)
             if isinstance(response, bytes) and (answer := wire.RESPONSES.decode(response)).raised is None:
                 self._context.copy().run(run, msgspec.msgpack.decode(answer.value, type=Ticket))
             else:
@@ -264,8 +275,7 @@ class AttemptingPartition(RemotePartition):
         try:
             if (state := self._state(attempter)) is not None:
                 head, outcomes = state[0], attempter.run(batch.requests, skipped, state[1], ticket)
-        except (RopewalkError, Bug, msgspec.DecodeError):
-            # If the leader's own data is damaged too, it reports that.
+        except Exception:  # noqa: BLE001 - the callers must get outcomes, and the leader reports what it meets too
             self._note_damage(attempter)
             outcomes = [Verdict.NO_COPY] * len(names)
         if len(outcomes) < len(names):

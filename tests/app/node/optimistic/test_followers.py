@@ -287,6 +287,70 @@ async def test_a_follower_that_stops_after_it_has_reserved_a_time_holds_other_ca
         assert seen_s >= began_ns / 1e9 + 0.1
 
 
+@virtual
+async def test_a_follower_whose_loop_was_blocked_reserves_no_time_for_a_while():
+    ask = MemoryRpcTransport.ask
+
+    async def noticed_late(transport, name, request, *, deadline_s):
+        response = await ask(transport, name, request, deadline_s=deadline_s)
+        await passed(0.1)
+        return response
+
+    async with cluster() as nodes:
+        await warm_up(nodes[1])
+        with pytest.MonkeyPatch.context() as patches:
+            patches.setattr(MemoryRpcTransport, "ask", noticed_late)
+            await together(nodes[1], requests_of(stamp))
+            outcomes()
+            began_s = virtual_loop().time()
+            late = asyncio.ensure_future(together(nodes[1], requests_of(stamp)))
+            await passed(0.01)
+            await alone(nodes[0], *requests_of(add, [0]))
+            assert virtual_loop().time() - began_s < 0.05
+            await late
+        assert outcomes() == {"clock": CALLS}
+        await passed(3)
+        for _ in range(20):
+            await together(nodes[1], requests_of(stamp))
+        assert outcomes()["valid"]
+
+
+@virtual
+async def test_the_leader_runs_a_batch_that_fails_on_a_follower_in_any_way():
+    def fail(*_):
+        raise MemoryError
+
+    async with cluster() as nodes:
+        with pytest.MonkeyPatch.context() as patches:
+            patches.setattr(Attempter, "_stored_ids", fail)
+            async with asyncio.timeout(60):
+                assert await together(nodes[1], requests_of(add)) == [1] * CALLS
+        assert outcomes() == {"no_copy": CALLS}
+
+
+@virtual
+async def test_the_leader_runs_a_command_whose_globals_cannot_be_inspected():
+    class Settings:
+        is_ready = True
+
+        @property
+        def __class__(self):
+            if not self.is_ready:
+                raise RuntimeError("This proxy needs a request.")
+            return Settings
+
+    lazy, settings = App(app.name), Settings()
+
+    @lazy.command
+    def is_ready(id: int) -> bool:
+        return settings.is_ready
+
+    async with cluster(*(lazy.service() for _ in range(3))) as nodes, asyncio.timeout(60):
+        settings.is_ready = False
+        assert await together(nodes[1], requests_of(is_ready)) == [False] * CALLS
+        assert outcomes() == {"unsupported": CALLS}
+
+
 @pytest.mark.parametrize(("round_trip_s", "is_attempted"), [(0.002, True), (0.04, False)])
 def test_only_a_near_follower_reserves_times(round_trip_s, is_attempted, monkeypatch):
     ask = MemoryRpcTransport.ask

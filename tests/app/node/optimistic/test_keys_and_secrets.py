@@ -1,15 +1,19 @@
 """A command that a follower runs stores its step's reply, and seals the copies of a secret."""
 
+import time
+
 import msgspec
 
+from ropewalk.app.database.rows.data_keys import current_key
 from ropewalk.app.database.store.schema import KEY_RING, KEY_RING_END, STEP_REPLIES, STEP_REPLIES_END
 from ropewalk.app.database.transactions.step_replies import Run, with_run
+from ropewalk.app.state_machine.machine import AppMachine
 from ropewalk.core.machine import Request
 from ropewalk.core.reply_store import ReplyStore
 from ropewalk.observability.metrics import APP_ATTEMPTS
 from ropewalk.testing.virtual_time import run_virtual
 from tests.app.node.optimistic.test_followers import NUMBERS, alone, cluster, together
-from tests.app.test_secret_copies import SECRET, TEXT, clinic
+from tests.app.test_secret_copies import SECRET, TEXT, clinic, new_process  # noqa: F401
 
 CALLS = 12
 
@@ -68,3 +72,13 @@ def test_a_followers_command_stores_its_steps_reply_and_answers_a_late_retry(mon
             assert c.app.code.meters.of("command", "use").returned == returned
 
     run_virtual(main())
+
+
+def test_an_optimistic_worker_seals_with_a_key_that_the_leader_has_stored(new_process):  # noqa: F811
+    c = clinic()
+    with c.app.test() as test:
+        c.admit.call_sync("ada", SECRET)
+        leader = test._partitions[0].machine
+        new_process()
+        AppMachine(leader.code, leader.store, leader.place, now_ns=time.time_ns).adopt_stored_schema()
+        assert leader.store.get(KEY_RING + current_key(leader.code.encoding_classes).id.encode())
