@@ -39,6 +39,13 @@ def register(name: str) -> None:
 
 
 @app.command
+def register_all(first: int, last: int) -> None:
+    """Add the players with these numbers, and those between."""
+    for number in range(first, last + 1):
+        players.put(Player(f"p{number}"))
+
+
+@app.command
 def one_row(name: str) -> None:
     """Change one row."""
     players[name].score += 1

@@ -3,6 +3,7 @@
 import asyncio
 import itertools
 import re
+import time
 from collections import deque
 from collections.abc import Callable, Sequence
 from typing import cast
@@ -27,7 +28,7 @@ class Callers:
     def __init__(self, rows: int) -> None:
         self.rows = rows
         self.sent = self.answered = self.refusals = 0
-        self.retry_s = _RETRY_S
+        self.retry_s, self.longest_s = _RETRY_S, 0.0
         self.failure: str | None = None
         self._idle = deque[_Caller]()
         self._all: list[_Caller] = []
@@ -69,6 +70,7 @@ class Callers:
     def note_answer(self, caller: "_Caller") -> None:
         """Count a successful call, and send the next."""
         self.answered += 1
+        self.longest_s = max(self.longest_s, time.monotonic() - caller.began_s)
         self._idle.append(caller)
         self._send()
 
@@ -91,6 +93,7 @@ def _tenants_of(server: Served) -> list[tuple[bytes, bytes]]:
 class _Caller(asyncio.Protocol):
     transport: asyncio.Transport
     tenant: tuple[bytes, bytes] | None
+    began_s: float
 
     def __init__(self, callers: Callers, headers: str) -> None:
         self._callers = callers
@@ -104,7 +107,7 @@ class _Caller(asyncio.Protocol):
         self._callers.failure = self._callers.failure or f"A server has closed a connection: {exc}"
 
     def call(self, load: Load, arguments: bytes) -> None:
-        path, headers = load.path.encode(), self._headers
+        path, headers, self.began_s = load.path.encode(), self._headers, time.monotonic()
         if load.is_limited and self.tenant is not None:
             headers, arguments = self.tenant[0], self.tenant[1] + arguments[1:]
         if load.method == "GET":

@@ -30,6 +30,7 @@ from ropewalk.runtime.cluster import Member
 
 _APP = "benchmarks.capacity.served_app:app"
 POLL_S = 0.005
+_BULK_ROWS = 1_000
 
 
 class Shape(NamedTuple):
@@ -49,6 +50,8 @@ class Shape(NamedTuple):
     callers: int = 128
     """For each process."""
     rows: int = 10_000
+    adds_rows_in_bulk: bool = False
+    """True to add many rows with each command. On several partitions, those would need locks."""
     has_access: bool = False
     """True for TLS and API keys."""
     tree: Path = ROOT
@@ -62,7 +65,7 @@ class Shape(NamedTuple):
     @property
     def control(self) -> "Shape":
         """An independent server with the same callers."""
-        kept = {name: getattr(self, name) for name in ("callers", "rows", "has_access", "tree")}
+        kept = {name: getattr(self, name) for name in ("callers", "rows", "adds_rows_in_bulk", "has_access", "tree")}
         return Shape("workers", 1, clients=min(self.clients, 1), **kept)
 
 
@@ -127,7 +130,12 @@ async def deploy(stack: AsyncExitStack, setting: Setting, clock: SlowClock, shap
         deployment.router_pids = [each.process.pid for each in entrances]
     stack.callback(callers.close)
     await callers.connect(entrances, shape.callers * shape.processes)
-    await _add_rows(callers)
+    if shape.adds_rows_in_bulk:
+        for first in range(1, callers.rows + 1, _BULK_ROWS):
+            last = min(first + _BULK_ROWS - 1, callers.rows)
+            await asyncio.to_thread(entrances[0].post, "/commands/register_all", {"first": first, "last": last})
+    else:
+        await _add_rows(callers)
     for _ in range(shape.clients):
         command = [sys.executable, "-m", "benchmarks.capacity.client", str(callers.rows)]
         command += [str(shape.callers * shape.processes // shape.clients), *(each.url for each in entrances)]
