@@ -25,6 +25,7 @@ from opentelemetry import trace
 from ropewalk.app.node.optimistic.messages import Ticket, Verdict
 from ropewalk.app.node.optimistic.validation import AttemptedRequests, add_batch
 from ropewalk.app.state_machine.execution.evaluation import AppEvaluation
+from ropewalk.app.state_machine.state import AppState
 from ropewalk.core.chain import Position
 from ropewalk.core.deduplication import Reply
 from ropewalk.core.machine import Failure, Request
@@ -273,6 +274,8 @@ class BatchEvaluator(Evaluator):
         *,
         is_ahead: bool = False,
     ) -> tuple[Proposal, Sequence[Call], float]:
+        # From the first record on, or the first attempts would be stale, and their senders would pause.
+        self._partition.recent_writes(cast(AppState, self._partition.machine).store)
         if arrivals:
             # A message must not be received before it was sent.
             self._queue.stop_holding()

@@ -115,7 +115,7 @@ async def alone(node, request):
 
 
 async def warm_up(node):
-    """Send a first batch, from which on the leader remembers its writes."""
+    """Send a first batch, from which the follower learns that `stamp` reads the clock."""
     await together(node, requests_of(stamp))
     outcomes()
 
@@ -134,6 +134,22 @@ async def test_a_busy_follower_runs_its_commands_and_counts_each_once():
         assert await together(nodes[2], requests_of(add)) == [2] * CALLS
         assert outcomes() == {"valid": 2 * CALLS}
         assert app.code.meters.of("command", "add").returned == 2 * CALLS
+
+
+@virtual
+async def test_the_first_attempts_of_a_term_are_valid_although_the_leader_is_ahead():
+    ask = MemoryRpcTransport.ask
+
+    async def overtaken(transport, name, request, *, deadline_s):
+        if request.startswith(MARK):
+            await together(nodes[0], requests_of(add, [CALLS]))
+        return await ask(transport, name, request, deadline_s=deadline_s)
+
+    async with cluster() as nodes:
+        with pytest.MonkeyPatch.context() as patches:
+            patches.setattr(MemoryRpcTransport, "ask", overtaken)
+            assert await together(nodes[1], requests_of(add)) == [1] * CALLS
+        assert outcomes() == {"valid": CALLS}
 
 
 @virtual
