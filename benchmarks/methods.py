@@ -139,7 +139,8 @@ SUBJECTS: Final = (
     ),
     Subject(
         "More workers and nodes",
-        "scale-out scale-out-queries scale-out-steps scale-out-nodes one-partition one-partition-nodes",
+        "scale-out scale-out-queries scale-out-steps scale-out-nodes one-partition one-partition-six "
+        "one-partition-nine one-partition-tenants one-partition-postgresql",
         "Capacity ends where the busiest process has used its core. An *upper bound* is an independent server's "
         "processor time for a call, divided by that of the busiest of several processes, routers included. Both get "
         "the same load in the same seconds, and all their clocks are slowed by as much as the shared cores slow "
@@ -159,8 +160,15 @@ SUBJECTS: Final = (
         "With `app.connect`, the independent server has such a client too. TLS comes with an API key.",
     ),
     Subject(
+        "One partition under overload and faults",
+        "one-partition-overload one-partition-kept one-partition-faults",
+        "Overload is measured as in the row `one-partition`, and a refused call is repeated after 20 ms. The other "
+        "rows are on the real clock, and load this release and 0.10.0 in turn. During a fault, each of three nodes "
+        "has 16 callers, whose commands call `app.now()`. A follower's figure is the worst of all its faults.",
+    ),
+    Subject(
         "Optimistic workers",
-        "optimistic optimistic-clock optimistic-new-order",
+        "optimistic optimistic-kept optimistic-clock optimistic-new-order",
         "An app with one partition on SQLite, served with `--optimistic`, against one process. Each worker has 64 "
         "connections of wrk. A *bound* is one process's processor time for a command, divided by that of the busiest "
         "of eight workers. It is no rate. Only the row `optimistic-clock` compares rates, with the best of two "

@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
+from math import inf
 from pathlib import Path
 from tempfile import mkdtemp
 from typing import IO, Literal, NamedTuple, cast
@@ -21,7 +22,7 @@ from benchmarks.capacity.loads import Load
 from benchmarks.capacity.slow_clock import SlowClock
 from benchmarks.debian import program
 from benchmarks.measures import Setting
-from benchmarks.processes import children_of
+from benchmarks.processes import children_of, processor_s
 from benchmarks.rows import postgresql
 from benchmarks.rows.scaling import running_cluster
 from benchmarks.serving import ROOT, Served, served
@@ -31,6 +32,7 @@ from ropewalk.runtime.cluster import Member
 _APP = "benchmarks.capacity.served_app:app"
 POLL_S = 0.005
 _BULK_ROWS = 1_000
+_IDLE_S, _IDLE_SAMPLE_S = 0.02, 0.4
 
 
 class Shape(NamedTuple):
@@ -131,9 +133,7 @@ async def deploy(stack: AsyncExitStack, setting: Setting, clock: SlowClock, shap
     stack.callback(callers.close)
     await callers.connect(entrances, shape.callers * shape.processes)
     if shape.adds_rows_in_bulk:
-        for first in range(1, callers.rows + 1, _BULK_ROWS):
-            last = min(first + _BULK_ROWS - 1, callers.rows)
-            await asyncio.to_thread(entrances[0].post, "/commands/register_all", {"first": first, "last": last})
+        await _add_rows_in_bulk(deployment, clock)
     else:
         await _add_rows(callers)
     for _ in range(shape.clients):
@@ -202,3 +202,16 @@ async def _add_rows(callers: Callers) -> None:
     while callers.answered < callers.rows:
         await asyncio.sleep(POLL_S)
         callers.resume()
+
+
+async def _add_rows_in_bulk(deployment: Deployment, clock: SlowClock) -> None:
+    """Add the rows, and wait until they are in files. That work must not fall into a round."""
+    rows = deployment.callers.rows
+    for first in range(1, rows + 1, _BULK_ROWS):
+        if (last := min(first + _BULK_ROWS - 1, rows)) == rows:
+            clock.request_checkpoints()
+        await asyncio.to_thread(deployment.servers[0].post, "/commands/register_all", {"first": first, "last": last})
+    before_s = -inf
+    while (used_s := sum(map(processor_s, deployment.pids))) - before_s > _IDLE_S * len(deployment.pids):
+        before_s = used_s
+        await asyncio.sleep(_IDLE_SAMPLE_S)

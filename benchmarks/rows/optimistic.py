@@ -13,14 +13,17 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from functools import partial
+from operator import truediv
 from pathlib import Path
 from random import Random
 from statistics import median
 from typing import IO, NamedTuple, cast
 
 import msgspec
+from msgspec.structs import replace
 from prometheus_client.parser import text_string_to_metric_families
 
+from benchmarks.commits import baseline_tree
 from benchmarks.debian import program
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.processes import children_of, processor_s
@@ -29,6 +32,7 @@ from benchmarks.transfers_app import OPENING_CENTS
 from examples.wholesale import population
 from examples.wholesale.workload import Size, random_call
 
+_RELEASE = "d38e3ce4"
 _ACCOUNTS = 100_000
 _OPENED_AT_ONCE = 500
 _WORKERS = 8
@@ -87,6 +91,28 @@ def run(setting: Setting) -> Result:
     return Result(measures)
 
 
+def run_kept(setting: Setting) -> Result:
+    """Measure the busiest of eight workers against that of release 0.10.0, for each load."""
+    measures, accounts = [], setting.scale.count(_ACCOUNTS)
+    with ExitStack() as stack:
+        sides = []
+        for name, tree in {"old": baseline_tree(_RELEASE), "new": ROOT}.items():
+            own = replace(setting, folder=setting.folder / name, scale=replace(setting.scale, rounds=1))
+            own.folder.mkdir()
+            sides.append((own, stack.enter_context(_banks(own, [_WORKERS], accounts, tree))))
+        for own, servers in sides:
+            _rounds(own, servers, "warm-up", _transfers(_WARM_UP, accounts), _WARM_UP.count)
+        for name, load in _LOADS.items():
+            calls, used_us = _transfers(load, accounts), list[float]()
+            for own, servers in sides * setting.scale.rounds:
+                used_us.append(_rounds(own, servers, name, calls, load.count)[_WORKERS][0].busiest_us)
+            before, after = used_us[::2], used_us[1::2]
+            details = {"µs in the busiest": median(after), "release's µs": median(before)}
+            title = f"eight optimistic workers against those of release 0.10.0, a bound: {name}"
+            measures.append(Measure(title, "times", median(map(truediv, before, after)), must=0.95, details=details))
+    return Result(measures)
+
+
 def run_by_clock(setting: Setting) -> Result:
     """Measure the rate of slow commands with two to four workers, and report the best."""
     accounts = setting.scale.count(_ACCOUNTS // 5)
@@ -119,7 +145,7 @@ def run_new_order(setting: Setting) -> Result:
 
 @contextmanager
 def _servers(
-    setting: Setting, app: str, counts: list[int], fill: Callable[[Served], None]
+    setting: Setting, app: str, counts: list[int], fill: Callable[[Served], None], tree: Path = ROOT
 ) -> Iterator[dict[int, Served]]:
     """Run and fill a server for each number of workers.
 
@@ -130,20 +156,20 @@ def _servers(
         for count in counts:
             options = ["--engine", f"sqlite:{setting.folder / str(count)}", "--workers", count]
             options += ["--optimistic"] if count > 1 else []
-            with served(["ropewalk", "serve", app, *options[:2]]) as loading:
+            with served(["ropewalk", "serve", app, *options[:2]], cwd=tree) as loading:
                 fill(loading)
-            servers[count] = stack.enter_context(served(["ropewalk", "serve", app, *options]))
+            servers[count] = stack.enter_context(served(["ropewalk", "serve", app, *options], cwd=tree))
         yield servers
 
 
 @contextmanager
-def _banks(setting: Setting, counts: list[int], accounts: int) -> Iterator[dict[int, Served]]:
+def _banks(setting: Setting, counts: list[int], accounts: int, tree: Path = ROOT) -> Iterator[dict[int, Served]]:
     def for_all(path: str, server: Served) -> None:
         for first in range(0, accounts, _OPENED_AT_ONCE):
             server.post(path, {"first": first, "count": min(_OPENED_AT_ONCE, accounts - first)})
 
     open_accounts = partial(for_all, "/commands/open_accounts")
-    with _servers(setting, "benchmarks.transfers_app:app", counts, open_accounts) as servers:
+    with _servers(setting, "benchmarks.transfers_app:app", counts, open_accounts, tree) as servers:
         for server in servers.values():
             for_all("/queries/warm", server)
         yield servers

@@ -43,7 +43,7 @@ _GAINS: Mapping[Load, tuple[float, float]] = {
 }
 """The required multiples of release 0.10.0's capacity, on workers and on nodes."""
 
-_ONE_PARTITION = Shape("nodes", 3, partitions=1, callers=256, rows=100_000)
+_ONE_PARTITION = Shape("nodes", 3, partitions=1, callers=256, rows=100_000, adds_rows_in_bulk=True)
 
 _FOLLOWER_LIMITS: Mapping[Load, Mapping[int, tuple[float | None, float]]] = {
     TWO_ROWS: {3: (1.6, 2.2), 6: (2.5, 4)},
@@ -159,17 +159,32 @@ def _gains(setting: Setting, shape: Shape, musts: Mapping[Load, float]) -> Resul
     return Result(measures)
 
 
-def run_followers(setting: Setting) -> Result:
-    """Measure one partition on six and nine nodes, with tenants on three and six, and on PostgreSQL."""
-    on_postgresql = _ONE_PARTITION._replace(engine="PostgreSQL")
-    return Result(
-        [
-            *_follower_bounds(setting, _ONE_PARTITION._replace(processes=6)),
-            *_follower_bounds(setting, _ONE_PARTITION._replace(processes=9)),
-            *(_tenants_bound(setting, nodes) for nodes in _FOLLOWER_LIMITS[TWO_ROWS]),
-            *bounds(setting, "3 nodes with one partition on PostgreSQL", on_postgresql, [TWO_ROWS, TIMED, QUERY]),
-        ]
+def run_followers(setting: Setting, *, nodes: int) -> Result:
+    """Measure one partition on so many nodes."""
+    return Result(_follower_bounds(setting, _ONE_PARTITION._replace(processes=nodes)))
+
+
+def run_tenants(setting: Setting) -> Result:
+    """Measure one partition on three and six nodes, with TLS and tenants' keys."""
+    return Result([_tenants_bound(setting, nodes) for nodes in _FOLLOWER_LIMITS[TWO_ROWS]])
+
+
+def run_followers_on_postgresql(setting: Setting) -> Result:
+    """Measure one partition on three nodes and one PostgreSQL server."""
+    return Result(_follower_bounds(setting, _ONE_PARTITION._replace(engine="PostgreSQL"), [TWO_ROWS, TIMED, QUERY]))
+
+
+def run_overload(setting: Setting) -> Result:
+    """Measure one partition on three nodes with more callers than its leader admits, against the usual number."""
+    [usual], [crowded] = (
+        measure(setting, _ONE_PARTITION._replace(callers=each), [TWO_ROWS]) for each in (256, 1_024)
     )
+    if not crowded.refusals:
+        raise AssertionError("No call was refused, so the leader was not overloaded.")
+    name = (
+        "3 nodes with one partition, 1,024 callers on each against 256: the busiest one's commands a second of work"
+    )
+    return Result([Measure(name, "times", usual.worker_us / crowded.worker_us, must=0.95, details=crowded.details)])
 
 
 def _tenants_bound(setting: Setting, nodes: int) -> Measure:
@@ -178,15 +193,19 @@ def _tenants_bound(setting: Setting, nodes: int) -> Measure:
     return replace(result, must=must, aim=aim)
 
 
-def _follower_bounds(setting: Setting, shape: Shape) -> list[Measure]:
-    """Measure nodes with one partition under each load, and compare the advisor's estimate for transfers."""
-    nodes, loads = shape.processes, [*_FOLLOWER_LIMITS]
-    name, measures = f"{nodes} nodes with one partition", []
-    for load, capacity in zip(loads, measure(setting, shape, loads), strict=True):
+def _follower_bounds(setting: Setting, shape: Shape, loads: Sequence[Load] = (*_FOLLOWER_LIMITS,)) -> list[Measure]:
+    """Measure nodes with one partition. The first load also gives the engine's cost, and the advisor's error."""
+    nodes, capacities, measures = shape.processes, measure(setting, shape, loads), []
+    name = f"{nodes} nodes with one partition" + " on PostgreSQL" * (shape.engine == "PostgreSQL")
+    for load, capacity in zip(loads, capacities, strict=True):
         must, aim = _FOLLOWER_LIMITS[load].get(nodes, (None, None))
         measures.append(replace(bound(name, load, capacity), must=must, aim=aim))
     error = abs(one_partition_capacity(nodes) / measures[0].value - 1)
-    return [*measures, Measure(f"the advisor's error for {name}", "of the bound", error, False, must=1 / 3)]
+    return [
+        *measures,
+        Measure(f"{name}: the processor time of {shape.engine} for a command", "µs", capacities[0].engine_us, False),
+        Measure(f"the advisor's error for {name}", "of the bound", error, False, must=1 / 3),
+    ]
 
 
 def run_one_partition(setting: Setting) -> Result:

@@ -173,7 +173,7 @@ async def _resize(setting: Setting) -> Result:
     )
 
 
-class _Cluster:
+class Cluster:
     """Node processes on running NATS servers, by number."""
 
     def __init__(
@@ -304,7 +304,7 @@ async def running_cluster(
     env: Mapping[str, str] = {},
     engine_url: str | None = None,
     has_access: bool = False,
-) -> AsyncIterator[_Cluster]:
+) -> AsyncIterator[Cluster]:
     """Run empty nodes, each with its share of the replicas and of the leaders, on NATS or at `engine_url`."""
     folder, free = setting.folder / f"{count}-nodes", iter(free_ports(3 * _REPLICAS))
     async with AsyncExitStack() as stack:
@@ -313,7 +313,7 @@ async def running_cluster(
         if engine_url is None:
             await servers.start_all()
         http = await stack.enter_async_context(httpx.AsyncClient(timeout=60))
-        cluster = _Cluster(
+        cluster = Cluster(
             setting,
             folder,
             servers,

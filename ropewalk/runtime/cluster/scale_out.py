@@ -22,7 +22,7 @@ _FOLLOWER_COST: Final = 1.15
 _REPLICA_COST: Final = 0.1
 """The cost of a follower's command for the leader, that follower, and each other node, against one worker's.
 
-The benchmark rows `one-partition` and `one-partition-nodes` check the estimates that follow from these.
+The benchmark rows `one-partition`, `one-partition-six` and `one-partition-nine` check the resulting estimates.
 """
 
 CommandKind = Literal["one_row", "two_rows", "job", "workflow", "query"]
