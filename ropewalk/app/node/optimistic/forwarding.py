@@ -34,7 +34,6 @@ from ropewalk.app.node.optimistic.messages import (
     Validated,
     Verdict,
 )
-from ropewalk.app.node.optimistic.sequencing import HOLD_MAX_S
 from ropewalk.app.state_machine.execution.evaluation import Tables
 from ropewalk.core.chain import Head, Position
 from ropewalk.core.limits import DEADLINE_DEFAULT_S, IN_FLIGHT_RECORDS_MAX
@@ -61,8 +60,8 @@ _SPAN_BYTES_MAX: Final = 128
 _LINGERS: Final = 2
 """The longest wait for further requests, in multiples of a record's."""
 
-_LATE_TICKET_S: Final = HOLD_MAX_S / 2
-_PAUSE_PER_DELAY: Final = 20
+_LATE_TICKET_S: Final = 0.1
+_PAUSE_PER_DELAY: Final = 10
 _PAUSE_MAX_S: Final = 10.0
 """A sender whose loop was blocked has held all other calls. It then reserves no time for a multiple of that delay."""
 

@@ -43,7 +43,7 @@ from ropewalk.runtime.partition.group_commit import PEAK_MAX
 from ropewalk.runtime.partition.inbox import Arrival
 from ropewalk.runtime.service.handles import Answers
 
-HOLD_MAX_S: Final = 0.2
+HOLD_MAX_S: Final = 0.15
 """How long a reservation counts. A sender that is killed or stopped delays the other calls once, by this much."""
 
 _TIMER_RETRY_S: Final = 0.01
