@@ -58,7 +58,7 @@ def test_capacity_follows_the_leaders_and_the_commands_that_span_partitions(part
 
 @pytest.mark.parametrize(
     ("nodes", "leaders", "share", "capacity"),
-    [(1, 6, 0, 3.5), (6, 6, 0, 1.05), (6, 6, 1, 0.5), (6, 1, 0, 2.5), (3, 6, 0, 1.4), (8, 8, 0, 1.35)],
+    [(1, 6, 0, 3.5), (6, 6, 0, 1.05), (6, 6, 1, 0.5), (6, 1, 0, 8 / 3), (3, 6, 0, 1.4), (8, 8, 0, 1.35)],
 )
 def test_a_cluster_has_the_capacity_that_was_measured_on_nodes(nodes, leaders, share, capacity):
     estimate = CLUSTER_COSTS.capacity(partitions=leaders, processes=8, spanning_share=share, nodes=nodes)

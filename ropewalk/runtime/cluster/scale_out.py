@@ -17,7 +17,7 @@ import msgspec
 
 COSTS_FILE: Final = Path(__file__).with_suffix(".json")
 
-_LEADER_COST: Final = 0.28
+_LEADER_COST: Final = 0.25
 _FOLLOWER_COST: Final = 1.15
 _REPLICA_COST: Final = 0.1
 """The cost of a follower's command for the leader, that follower, and each other node, against one worker's.
