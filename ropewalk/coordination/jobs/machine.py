@@ -88,7 +88,7 @@ class JobMachine(StoreMachine, ReportingMachine):
     It also takes values of up to `VALUE_BYTES_MAX`.
     Version 9 keeps a job's `receipts`, and its `successor`. It also stores `streams`, and forgets jobs on request.
     Version 10 keeps a workflow's step, and the id of a forgotten job, for at most a day.
-    It also takes a poll's `claims`, and has `shards`.
+    It also takes a poll's `claims`, has `shards`, and forgets a job whose start that request has overtaken.
     """
 
     def __init__(self, name: str, store: OrderedStore, partition: int = 0) -> None:

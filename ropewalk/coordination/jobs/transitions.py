@@ -92,6 +92,9 @@ _LANE: Final = b"l"
 _NEW_LIMITS: Final = b"n"
 _TOTAL_RATE: Final = b"q"
 
+_FORGETS: Final = b"f"
+"""The suffix of a second row beside a kept cancellation, which says that it also deletes its job."""
+
 _MS: Final = 10**6
 _S: Final = 10**9
 _TIME_MAX_NS: Final = 2**63 - 1
@@ -238,12 +241,16 @@ class Transitions:
         reply = self.receive(command)
         if isinstance(command, messages.CancelJobs):
             for id_ in cast(Changed, reply).unchanged:
-                self._keep_cancellation(CANCELLATIONS + checksum(id_.encode()), issued)
+                self._keep_cancellation(key := CANCELLATIONS + checksum(id_.encode()), issued)
+                if command.forgets and self._is_version_10:
+                    self._keep_cancellation(key + _FORGETS, issued)
         elif row := self._store.get(key := CANCELLATIONS + checksum(command.id.encode())):
+            forgets = bool(self._store.get(key + _FORGETS))
             if not issued.was_overtaken_by(_CANCELLATION_ROWS.decode(row)[0]):
-                self._store.delete(key)
+                for each in (key, key + _FORGETS) if forgets else (key,):
+                    self._store.delete(each)
             elif isinstance(reply, Changed) or (isinstance(reply, Enqueued) and reply.is_new):
-                self.receive(messages.CancelJobs([command.id], messages.A_COMMAND))
+                self.receive(messages.CancelJobs([command.id], messages.A_COMMAND, forgets=forgets))
         return reply
 
     def _keep_cancellation(self, key: bytes, issued: Issued) -> None:

@@ -264,8 +264,8 @@ def checked_history(seed, steps=300):
                 q.deliver(*draw.choice(lanes))
             case "poll":
                 poll(draw.randrange(4), draw.choice(outcomes))
-            case "cancel" if known := [each for each in ids if each not in cancelled and not q.mail["app/0", 1]]:
-                id_, forgets = draw.choice(known), not any(q.mail["app/0", each] for each in range(3))
+            case "cancel" if known := [each for each in ids if each not in cancelled]:
+                id_, forgets = draw.choice(known), draw.random() < 0.5
                 (forgotten if forgets else cancelled).add(id_)
                 q.send(m.CancelJobs([id_], m.A_COMMAND, issued=m.Issued("app", q.time_ns), forgets=forgets), 0)
             case "define":
