@@ -127,6 +127,11 @@ def admit_together(scope: Scope, caller: Caller | None, requests: int) -> "Claim
     return None
 
 
+def is_idle(scope: Scope) -> bool:
+    """Return True if a server has no open request, so that any one more fits."""
+    return not (scope.get(BUDGETS) or _budgets_of_thread()).accounts
+
+
 def _budgets_of_thread() -> Budgets:
     budgets: Budgets | None = getattr(_OF_OTHER_SERVERS, "budgets", None)
     if budgets is None:

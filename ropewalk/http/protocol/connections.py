@@ -397,6 +397,7 @@ class Connection:
             return
         if len(data) <= self._piece_bytes_max and not self._rest:
             self._parse(data)
+            self._owner.commands.end_read(self)
         else:
             self._rest += data
             if not self.flow.read_paused:

@@ -66,6 +66,8 @@ _GATHERED_SHARE: Final = 0.5
 _LINGERS: Final = 3
 """The longest wait, in multiples of a record's. The requests are divided among several leaders."""
 
+_LONE_READS: Final = 8
+
 _CROWD: Final = 16
 _UNTRACED_REQUESTS: Final = 1_000
 """With a crowd of callers, so many requests pass between samples. A traced one leaves its batch, and costs twenty."""
@@ -79,6 +81,9 @@ class DirectCommands:
         self._arrived: list[DirectRequest] = []
         self._linger = Linger()
         self._timer: asyncio.TimerHandle | None = None
+        self._next_turn: asyncio.Handle | None = None
+        self._last_reader = self._lone_reads = 0
+        """The id of the last connection that has received data, and how often it has done so in a row."""
         self.unanswered = 0
         self.callers = self._remote_leaders = 0
         """The recent peaks of the requests in progress, and of the remote leaders that one submission reached."""
@@ -91,14 +96,23 @@ class DirectCommands:
             if self._remote_leaders and self.unanswered and (wait_s := self._linger.seconds(self.callers)):
                 self._timer = self._loop.call_later(wait_s * _LINGERS, self._submit, context=self._context)
             else:
-                self._loop.call_soon(self._submit, context=self._context)
+                self._next_turn = self._loop.call_soon(self._submit, context=self._context)
         self._arrived.append(request)
         if self._timer is not None and len(self._arrived) >= self._enough:
             self._timer.cancel()
             self._timer = None
             self._loop.call_soon(self._submit, context=self._context)
 
+    def end_read(self, responder: Responder) -> None:
+        """Submit a connection's request at once if it has been the only caller, so that no other will join it."""
+        self._lone_reads = self._lone_reads + 1 if id(responder) == self._last_reader else 0
+        self._last_reader = id(responder)
+        if self._lone_reads >= _LONE_READS and self._next_turn is not None:
+            self._next_turn.cancel()
+            self._context.run(self._submit)
+
     def _submit(self) -> None:
+        self._next_turn = None
         arrived, self._arrived, self._timer = self._arrived, [], None
         self._untraced += len(arrived)
         # If one record has answered all callers, the first to return are still a part of the crowd.

@@ -23,7 +23,7 @@ import msgspec
 from starlette.requests import Request as HttpRequest
 from starlette.types import Scope
 
-from ropewalk.http.budgets import Claim, admit, admit_together
+from ropewalk.http.budgets import Claim, admit, admit_together, is_idle
 from ropewalk.http.limits import UNCOUNTED_BYTES
 from ropewalk.http.protocol.direct_requests import (
     OK,
@@ -106,10 +106,12 @@ def _answer_alone(owner: BatchOwner, request: DirectRequest) -> list["QueryBatch
         terms = terms_of(request)
         number, query = _parsed(request, terms, handler.router(route.node))
         partition = route.node.partitions[number]
-        claim = admit_together(terms.scope or request.responder.scope_for([]), terms.caller, 1)
     except BaseException:  # noqa: BLE001 - the application finds the same fault, and reports it
-        claim = None
-    if claim is None:
+        request.responder.decline(request)
+        return []
+    # An idle server needs to count it only if it has to wait.
+    scope, claim = terms.scope or request.responder.scope_for([]), None
+    if not is_idle(scope) and (claim := admit_together(scope, terms.caller, 1)) is None:
         request.responder.decline(request)
         return []
     replica = replica_of(partition)
@@ -118,8 +120,10 @@ def _answer_alone(owner: BatchOwner, request: DirectRequest) -> list["QueryBatch
     is_quick = (monotonic() - start_s) * 1e9 < SLOW_NS
     if is_quick and type(outcome) is ReadAnswer and (response := _small_response(handler, partition, outcome)):
         request.responder.respond(OK, response)
-        claim.close()
+        if claim is not None:
+            claim.close()
         return []
+    claim = claim or cast(Claim, admit_together(scope, terms.caller, 1))
     batch = QueryBatch(owner, terms, defaultdict(list), start_s=start_s, level=STRONG, claim=claim, begun=outcome)
     batch.append(request, partition, query)
     return [batch]
