@@ -2,6 +2,7 @@
 
 import asyncio
 import functools
+import inspect
 from random import Random
 from urllib.parse import parse_qs
 
@@ -266,6 +267,30 @@ GUARDED = {
 @pytest.mark.parametrize("guard", GUARDED)
 def test_no_login_is_skipped(guard):
     assert [status for status, _ in reads(GUARDED[guard]())] == [401] * 3
+
+
+@pytest.mark.parametrize("options", [{}, {"form_limits": {"max_fields": 1}}], ids=["plain", "form limits"])
+def test_a_route_with_dependencies_runs_them_and_skips_only_the_matching(options):
+    def sign_in(request: Request, response: Response):
+        response.set_cookie("seen", "yes")
+        request.state.caller = Caller("ada", roles=("client",), only={"member": "ada"})
+
+    if not options.keys() <= inspect.signature(FastAPI.include_router).parameters.keys():
+        pytest.skip("This FastAPI has no limits on forms.")
+    api, matched = program(include={"dependencies": [Depends(sign_in)], **options}), []
+    requests = [("GET", f"/queries/statement?id={each}", b"", {}) for each in ("ada", "ben")]
+
+    def count_routed():
+        shortcuts = api.router.middleware_stack
+        routed = shortcuts._routed
+        shortcuts._routed = lambda *arguments: matched.append(1) or routed(*arguments)
+
+    responses = [each for each, _ in exchange(api, requests, between=count_routed)]
+
+    assert [(each.status_code, each.cookies["seen"]) for each in responses] == [(200, "yes"), (403, "yes")]
+    assert len(matched) == 2 * len(options)
+    api.dependency_overrides[sign_in] = refuse
+    assert [status for status, _ in reads(api)] == [401] * 3
 
 
 def test_an_earlier_host_keeps_its_requests():

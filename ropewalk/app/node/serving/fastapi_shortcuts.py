@@ -1,7 +1,8 @@
-"""Shortcuts past FastAPI's router, which costs more than a query, for generated routes without dependencies.
+"""Shortcuts past FastAPI's router, which costs more than a query, for generated routes.
 
     middleware ──► Shortcuts ──a known method and path──► the endpoint
-                       └──any other request──► FastAPI's router ──► dependencies ──► the same endpoint
+                       ├──the same, with dependencies──► FastAPI's handler ──► dependencies ──► the same endpoint
+                       └──any other request──► FastAPI's router
 
 The first request that FastAPI gives to a generated route installs them, below all middleware. The program's list of
 routes stays as it is. A route has a shortcut only if all that FastAPI would run for it is known to be FastAPI's own
@@ -69,13 +70,15 @@ class _Shortcut(NamedTuple):
     effective: Any
     app: ASGIApp
     dependant: Any
+    dependencies: list[Any]
+    """Those that the route has listed itself."""
 
     def is_valid(self) -> bool:
-        """Return True if FastAPI would call nothing but the endpoint. Libraries add logins to existing routes."""
+        """Return True if FastAPI would call the same handler. Libraries add logins to existing routes."""
         return (
             self.effective.app is self.app
             and self.dependant.call is self.routed_endpoint
-            and not (self.dependant.dependencies or self.route.dependencies)
+            and self.route.dependencies == self.dependencies
         )
 
 
@@ -86,6 +89,7 @@ class Shortcuts:
         self._router, self._routed = router, router.app
         self._shortcuts: dict[tuple[str, str], _Shortcut] = {}
         self._inspected: list[tuple[APIRouter, list[BaseRoute]]] = []
+        self._has_form_limits = False
         self._inspect()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -94,7 +98,7 @@ class Shortcuts:
         # FastAPI's own spans and metrics are named by its router.
         if scope["type"] == "http" and "fastapi.telemetry" not in scope:
             shortcut = self._shortcuts.get((scope["method"], scope["path"].removeprefix(scope.get("root_path", ""))))
-        if shortcut is None or not shortcut.is_valid() or self._has_other_routes():
+        if shortcut is None or not shortcut.is_valid() or self._has_other_routes() or self._limits_forms(shortcut):
             await self._routed(scope, receive, send)
             return
         # Middleware reads these after the response.
@@ -103,6 +107,9 @@ class Shortcuts:
         scope.setdefault("path_params", {})
         if shortcut.effective is not shortcut.route:
             scope.setdefault("fastapi", {})["effective_route_context"] = shortcut.effective
+        if shortcut.dependencies or shortcut.dependant.dependencies:
+            await shortcut.app(scope, receive, send)
+            return
         response = await shortcut.endpoint(Request(scope, receive, send), _NO_HEADERS)
         await response(scope, receive, send)
 
@@ -110,6 +117,10 @@ class Shortcuts:
         """Inspect the program again if its routes have changed."""
         if self._has_other_routes():
             self._inspect()
+
+    def _limits_forms(self, shortcut: _Shortcut) -> bool:
+        """Return True if a dependency may read a form, whose limits the routers set on their way."""
+        return self._has_form_limits and bool(shortcut.dependant.dependencies)
 
     def _has_other_routes(self) -> bool:
         for router, routes in self._inspected:
@@ -122,6 +133,9 @@ class Shortcuts:
         inspected = [(self._router, list(self._router.routes))]
         try:
             shortcuts = dict(_shortcuts_in(self._router, inspected))
+            inclusions = [getattr(each, "include_context", None) for _, routes in inspected for each in routes]
+            holders = [*inclusions, *(router for router, _ in inspected)]
+            self._has_form_limits = any(getattr(each, "form_limits", None) for each in holders)
         except (AttributeError, LookupError, TypeError, ValueError):
             LOG.debug("The routes of this FastAPI can't be read, so its router gets all requests.", exc_info=True)
             shortcuts = {}
@@ -179,7 +193,7 @@ def _takes(route: Any, method: str, path: str) -> bool:
 
 
 def _shortcut_of(route: Any, effective: Any) -> _Shortcut | None:
-    """Return the shortcut of a generated route, unless FastAPI does more for it than to call its endpoint."""
+    """Return the shortcut of a generated route, unless other code than FastAPI's handles it."""
     if type(route) is not routing.APIRoute or type(route.endpoint) is not FunctionType:
         return None
     endpoint = _GENERATED.get(route.endpoint)
@@ -189,7 +203,7 @@ def _shortcut_of(route: Any, effective: Any) -> _Shortcut | None:
     dependant = _variable_of(_variable_of(effective.app, "f"), "dependant")
     if dependant is None:
         return None
-    shortcut = _Shortcut(endpoint, route.endpoint, route, effective, effective.app, dependant)
+    shortcut = _Shortcut(endpoint, route.endpoint, route, effective, effective.app, dependant, [*route.dependencies])
     return shortcut if shortcut.is_valid() else None
 
 

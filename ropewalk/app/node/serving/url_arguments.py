@@ -47,13 +47,17 @@ def arguments_among(
 ) -> bytes:
     """Do as `arguments_in_url` does, for a parsed query string."""
     parameters, whole = function.signature.parameters, given.get(ALL_AS_JSON)
-    given = {name: texts for name, texts in given.items() if name in parameters or name not in others}
+    if not given.keys() <= parameters.keys():
+        given = {name: texts for name, texts in given.items() if name in parameters or name not in others}
     if whole:
         if given.keys() - {ALL_AS_JSON} or len(whole) > 1:
             raise _invalid(function, f"`{ALL_AS_JSON}` has all arguments. Pass it once, and no other.")
         return whole[0].encode()
     arguments: dict[str, object] = {}
     for name, texts in given.items():
+        if len(texts) == 1 and name in parameters and function.codecs[name].type is str:
+            arguments[name] = texts[0]
+            continue
         # The function's own validation names an unknown argument.
         schema, components = function.codecs[name].json_schema if name in parameters else ({}, {})
         if array := _array_in(schema, components):
