@@ -137,6 +137,11 @@ class CachingGuard(ABC):
             verified = self._cached(authorization, who)
         return None if verified is None or self._rate_of(verified) else verified.caller
 
+    def trusted_for_s(self, headers: Headers) -> float:
+        """Return 0. A guard that has the key store does as `Guard.trusted_for_s` says."""
+        del headers
+        return 0.0
+
     async def certificate_holder(self, common_name: str) -> Caller:
         """Return the caller of a verified client certificate."""
         return (await self._certified(common_name)).caller

@@ -12,7 +12,6 @@ import os
 import socket
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
-from functools import cached_property
 from io import FileIO
 from typing import Final, Protocol, cast
 from weakref import WeakSet
@@ -20,7 +19,8 @@ from weakref import WeakSet
 import msgspec
 
 from ropewalk.app.callables.registry import Registry
-from ropewalk.app.node.local_reads.protocol import SILENCE_S, Hello, Permit, fingerprint_of, is_own_users
+from ropewalk.app.node.local_reads.portable_queries import PortableQueries
+from ropewalk.app.node.local_reads.protocol import SILENCE_S, Hello, Permit, is_own_users
 from ropewalk.app.node.optimistic.store_copy import PublishingStore, slices_of
 from ropewalk.app.state_machine.deploys.release_name import installed_packages
 from ropewalk.app.state_machine.machine import AppMachine
@@ -59,6 +59,8 @@ class ReaderSessions:
         self._tasks: set[asyncio.Task[None]] = set()
         self._pipes: set[FileIO] = set()
         self._publishing = ExitStack()
+        self._portable: PortableQueries | None = None
+        self._inspecting = asyncio.Lock()
         self._store: PublishingStore | None = None
         """Set while there are sessions."""
 
@@ -169,6 +171,8 @@ class ReaderSessions:
         def check() -> None:
             if machine.schema is not schema or machine.is_split:
                 self._end_all()
+            # Its command, or the job that has sent that, may have assigned to a name.
+            self._check_code()
 
         self._publishing.enter_context(store.with_ring())
         # In front: a reader may apply the record as soon as another hook has marked its end.
@@ -202,20 +206,27 @@ class ReaderSessions:
                 for name, counts in msgspec.convert(await stream.receive(), dict[str, CallCounts]).items():
                     self._code.meters.of("query", name).add(counts)
                 permit = await self._admission.permit(hello)
-                if not is_open():
+                if not (is_open() and self._check_code()):
                     return
                 await stream.send(msgspec.structs.replace(permit, revocations=store.ring.revocations))
 
     async def _objection_to(self, hello: Hello) -> str:
         if not (await self._admission.permit(hello)).queries:
             return "Its requests have another address, or the node must check each of them."
-        if not hello.fingerprint or hello.fingerprint != self._fingerprint:
+        async with self._inspecting:
+            if self._portable is None or not self._check_code():
+                # A large app takes a second.
+                self._portable = await asyncio.to_thread(PortableQueries, self._code, self._packages)
+        if hello.fingerprint != self._portable.fingerprint:
             return "Its queries, tables, packages or settings may differ from the node's."
         return ""
 
-    @cached_property
-    def _fingerprint(self) -> str:
-        return fingerprint_of(self._code, self._packages)
+    def _check_code(self) -> bool:
+        """End all sessions and return False if a name in their queries has got another value."""
+        if self._portable is None or self._portable.is_current:
+            return True
+        self._end_all()
+        return False
 
 
 def _after_fork() -> None:

@@ -1,76 +1,185 @@
-"""The queries that any process with an equal fingerprint may run. A mistake on the safe side costs only time.
+"""The queries that give the same results in any process with an equal fingerprint. Leaving one out costs only time.
 
-A fingerprint compares functions, classes and constants. It can't compare the environment, an object such as Django's
-settings, or a cache that the node fills later. So a query that names any of these runs on the node.
+A fingerprint compares functions, classes and constants at one moment. So a query stays on the node if it names the
+environment, a mutable object such as a dict or Django's settings, or a variable that a function declares `global`.
+Other code may still assign to a module or a class, so both processes keep checking what each name refers to.
 
-Not given:  noticing a setting that only a library's code reads, or a later change of a container that has items.
+Not given:  noticing state that only a library's code reads.
 Checked by: tests/app/node/local_reads/test_portable_queries.py
 """
 
+import decimal
+import dis
 import inspect
+import locale
 import logging
 import os
-from collections.abc import Iterator
+import sys
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
-from types import FunctionType, ModuleType
-from typing import Final, get_args
+from functools import partial
+from operator import call, is_
+from types import CellType, CodeType, FunctionType, MemberDescriptorType, ModuleType
+from typing import Any, Final, get_args
 
 import msgspec
 
 from ropewalk.app.callables.registry import Registry
-from ropewalk.app.state_machine.deploys.release_name import table_definitions
-from ropewalk.runtime.determinism.code_fingerprint import CONSTANTS, names_in, reached_objects
+from ropewalk.app.state_machine.deploys.release_name import RELEASE_VARIABLE, table_definitions
+from ropewalk.core.release_skew import RELEASE
+from ropewalk.runtime.determinism.code_fingerprint import CONSTANTS, code_fingerprint, names_in, reached_objects
 
 _STATELESS_PACKAGES: Final = ("ropewalk", "typing")
 
+_WRAPPERS_MAX: Final = 8
 
-def portable_queries(code: Registry) -> set[str]:
-    """Return their names. A time limit would need a signal handler in the caller's process, so none has one."""
-    if _names_state(table_definitions(code)):
-        return set()
-    return {name for name, each in code.queries.items() if each.timeout_s is None and not _names_state(each.function)}
+_Binding = tuple[Callable[[], object], object]
+"""A function that returns a variable's value, and the value that it had."""
 
 
-def _names_state(root: object) -> bool:
-    for value, is_own in reached_objects(root):
-        if is_own and isinstance(value, FunctionType) and not _is_generated(value):
-            names = {each for each in names_in(value.__code__) if not each.startswith("__")}
-            if not all(_is_compared(each, names, set()) for each in _variables_of(value, names)):
-                return True
-    return False
+class PortableQueries:
+    """The `names` of an app's portable queries, and their `fingerprint`.
+
+    `packages` are the `installed_packages` at the process's start. All else is taken from memory, since a deploy may
+    have replaced the files.
+    """
+
+    def __init__(self, code: Registry, packages: list[str]) -> None:
+        inspection, tables, queries = _Inspection(), table_definitions(code), {}
+        if inspection.admits(tables):
+            for name, each in code.queries.items():
+                # A time limit would need a signal handler in the caller's process.
+                if each.timeout_s is None and inspection.admits(each.function):
+                    queries[name] = each.function, each.needs, dict(each.owner)
+        self.names = {*queries}
+        self._variables = [variable for variable, _ in inspection.bindings.values()]
+        self._values = [value for _, value in inspection.bindings.values()]
+        release = RELEASE, os.environ.get(RELEASE_VARIABLE), sys.version, sys.flags.optimize, packages
+        self.fingerprint = code_fingerprint(
+            queries, tables if queries else (), code.chain.number, _settings(), release
+        )
+
+    @property
+    def is_current(self) -> bool:
+        """True while each name in these queries refers to the object that the fingerprint covers."""
+        return all(map(is_, map(call, self._variables), self._values))
+
+
+def _settings() -> tuple[object, ...]:
+    """Return the standard library's settings. Django, for one, sets the time zone of its process."""
+    numbers = decimal.getcontext()
+    traps = [each.__name__ for each, is_set in numbers.traps.items() if is_set]
+    return time.tzname, time.timezone, locale.setlocale(locale.LC_ALL), numbers.prec, numbers.rounding, traps
+
+
+class _Inspection:
+    """A walk over the variables that the user's code names. It keeps the `bindings` of all that it admits."""
+
+    def __init__(self) -> None:
+        self.bindings: dict[tuple[int, str], _Binding] = {}
+        self._candidates: dict[tuple[int, str], _Binding] = {}
+        self._assigned: dict[int, set[str]] = {}
+        """The names that functions declare `global`, by the id of their namespace."""
+
+    def admits(self, root: object) -> bool:
+        """Return True if the code that an object reaches depends only on constants."""
+        self._candidates, classes, names = {}, list[type](), set[str]()
+        for value, is_own in reached_objects(root):
+            if is_own and isinstance(value, type):
+                classes.append(value)
+            elif is_own and isinstance(value, FunctionType) and not _is_generated(value):
+                names |= (used := {each for each in names_in(value.__code__) if not each.startswith("__")})
+                if not self._admits_function(value, used):
+                    return False
+        for each in classes:
+            # Descriptors are methods and fields.
+            plain = [own for own in self._bound(id(each), vars(each), names) if not hasattr(type(own), "__get__")]
+            if not self._are_constant(plain, names, set()):
+                return False
+        self.bindings |= self._candidates
+        return True
+
+    def _admits_function(self, function: FunctionType, names: set[str]) -> bool:
+        # What it imports is unknown before it runs.
+        if [*_operands(function.__code__, "IMPORT_NAME")]:
+            return False
+        values = [*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()]
+        for cell in function.__closure__ or ():
+            self._candidates[id(cell), ""] = partial(_content_of, cell), (value := _content_of(cell))
+            values.append(value)
+        seen = set[int]()
+        return self._admits_module(function.__globals__, names, seen) and self._are_constant(values, names, seen)
+
+    def _admits_module(self, namespace: dict[str, Any], names: set[str], seen: set[int]) -> bool:
+        if id(namespace) not in self._assigned:
+            codes = _codes_in(namespace.values(), namespace)
+            self._assigned[id(namespace)] = {name for each in codes for name in _operands(each, "STORE_GLOBAL")}
+        if not names.isdisjoint(self._assigned[id(namespace)]):
+            return False
+        return self._are_constant(self._bound(id(namespace), namespace, names), names, seen)
+
+    def _bound(self, owner: int, namespace: Mapping[str, Any], names: set[str]) -> Iterator[object]:
+        """Yield the values of those names that a namespace has, and note them."""
+        for name in filter(namespace.__contains__, names):
+            self._candidates[owner, name] = partial(namespace.get, name), (value := namespace[name])
+            yield value
+
+    def _are_constant(self, values: Iterable[object], names: set[str], seen: set[int]) -> bool:
+        """Return True if no value can change. Of a module or a function, only attributes with these names count."""
+        for value in values:
+            if id(value) in seen or isinstance(value, (*CONSTANTS, type, logging.Logger)):
+                continue
+            seen.add(id(value))
+            if isinstance(value, ModuleType):
+                is_constant = self._admits_module(vars(value), names, seen)
+            elif isinstance(value, FunctionType):
+                attributes = self._bound(id(value), vars(value), names)
+                is_constant = value is not os.getenv and self._are_constant(attributes, names, seen)
+            elif isinstance(value, tuple | frozenset):
+                is_constant = self._are_constant(value, names, seen)
+            elif isinstance(value, msgspec.Struct) and value.__struct_config__.frozen:
+                is_constant = self._are_constant(msgspec.structs.astuple(value), names, seen)
+            elif inspect.isbuiltin(value):
+                # It may be a dict's `get`.
+                is_constant = self._are_constant([value.__self__], set(), seen)
+            else:
+                is_constant = type(value).__module__.partition(".")[0] in _STATELESS_PACKAGES or bool(get_args(value))
+            if not is_constant:
+                return False
+        return True
 
 
 def _is_generated(function: FunctionType) -> bool:
-    """Return True for a method that a library has added to a class, as `dataclass` does."""
-    return function.__code__.co_filename == "<string>" or function.__globals__.get("__name__") != function.__module__
-
-
-def _variables_of(function: FunctionType, names: set[str]) -> Iterator[object]:
-    yield from map(function.__globals__.get, names)
-    for cell in function.__closure__ or ():
-        with suppress(ValueError):
-            yield cell.cell_contents
-
-
-def _is_compared(value: object, names: set[str], seen: set[int]) -> bool:
-    """Return True if a fingerprint covers all of a value. Of a module, only the attributes with these names count."""
-    kind = type(value)
-    if id(value) in seen or isinstance(value, (*CONSTANTS, type, logging.Logger)):
+    """Return True for a method that the standard library has added to a class, as `dataclass` does."""
+    if function.__globals__.get("__name__") in ("dataclasses", "reprlib"):
         return True
-    seen.add(id(value))
-    parts: list[object]
-    if isinstance(value, dict | list | set):
-        parts = [*value, *value.values()] if isinstance(value, dict) else [*value]
-        if not parts:
-            return False
-    elif isinstance(value, tuple | frozenset):
-        parts = [*value]
-    elif isinstance(value, ModuleType):
-        parts = [*map(vars(value).get, names)]
-    elif kind.__module__.partition(".")[0] in _STATELESS_PACKAGES or get_args(value):
-        return True
-    elif isinstance(value, msgspec.Struct):
-        parts = [*msgspec.structs.astuple(value)]
-    else:
-        return (kind is FunctionType or inspect.isbuiltin(value)) and value is not os.getenv
-    return all(_is_compared(each, names, seen) for each in parts)
+    return function.__code__.co_filename == "<string>" and function.__name__.startswith("__")
+
+
+def _content_of(cell: CellType) -> object:
+    with suppress(ValueError):
+        return cell.cell_contents
+    return None
+
+
+def _codes_in(values: Iterable[object], namespace: dict[str, Any], depth: int = _WRAPPERS_MAX) -> Iterator[CodeType]:
+    """Yield the code of a module's functions among some values, also inside classes and decorators."""
+    for value in [*values] if depth else ():
+        # Not `isinstance`, for which a lazy object would load its target.
+        if type(value) is FunctionType and value.__globals__ is namespace:
+            yield value.__code__
+        if issubclass(type(value), type) and value.__module__ == namespace.get("__name__"):
+            yield from _codes_in(vars(value).values(), namespace, depth - 1)
+        elif isinstance(wrapped := inspect.getattr_static(value, "__wrapped__", None), MemberDescriptorType):
+            yield from _codes_in([getattr(value, "__func__", None)], namespace, depth - 1)
+        elif wrapped is not None:
+            yield from _codes_in([wrapped], namespace, depth - 1)
+
+
+def _operands(code: CodeType, operation: str) -> Iterator[str]:
+    if dis.opmap[operation] in code.co_code[::2]:
+        yield from (each.argval for each in dis.get_instructions(code) if each.opname == operation)
+    for each in code.co_consts:
+        if isinstance(each, CodeType):
+            yield from _operands(each, operation)

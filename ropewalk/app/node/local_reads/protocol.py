@@ -11,27 +11,16 @@
 Only processes with the same release of Ropewalk get past the hello.
 """
 
-import decimal
-import locale
 import os
 import socket
 import sys
-import time
 from struct import Struct
 from typing import Final
 
 import msgspec
 
-from ropewalk.app.callables.registry import Registry
-from ropewalk.app.state_machine.deploys.release_name import (
-    RELEASE_VARIABLE,
-    lazy_sources,
-    table_definitions,
-)
 from ropewalk.core.callers import Caller
 from ropewalk.core.codec import checksum
-from ropewalk.core.release_skew import RELEASE
-from ropewalk.runtime.determinism.code_fingerprint import code_fingerprint
 
 IS_SUPPORTED: Final = sys.platform == "linux"
 
@@ -45,7 +34,7 @@ Headers = list[tuple[bytes, bytes]]
 
 
 class Hello(msgspec.Struct, frozen=True):
-    """A reader's `fingerprint_of` its code. Its requests reach the IP address `host`, and have these `headers`."""
+    """A reader's `PortableQueries.fingerprint`. Its requests reach the address `host`, with these `headers`."""
 
     fingerprint: str
     permit_s: float
@@ -73,21 +62,3 @@ def is_own_users(connection: socket.socket) -> bool:
     credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
     process, user, _ = _CREDENTIALS.unpack(credentials)
     return bool(user == os.geteuid() and process != os.getpid())
-
-
-def fingerprint_of(code: Registry, packages: list[str]) -> str:
-    """Return a text that is equal in processes whose queries behave alike, or "" if that can't be known.
-
-    `packages` are the `installed_packages` at the process's start. All else is taken from memory, since a deploy
-    may have replaced the files.
-    """
-    queries = {name: (each.function, each.needs, dict(each.owner)) for name, each in code.queries.items()}
-    definitions = [queries, table_definitions(code), code.chain.number]
-    if lazy_sources(code, definitions):
-        return ""
-    # Django sets the time zone of its process.
-    numbers = decimal.getcontext()
-    traps = [each.__name__ for each, is_set in numbers.traps.items() if is_set]
-    settings = time.tzname, time.timezone, locale.setlocale(locale.LC_ALL), numbers.prec, numbers.rounding, traps
-    release = RELEASE, os.environ.get(RELEASE_VARIABLE), sys.version, sys.flags.optimize, packages
-    return code_fingerprint(definitions, settings, release)

@@ -25,8 +25,8 @@ import httpx
 import msgspec
 
 from ropewalk.app.callables.registry import Registry
-from ropewalk.app.node.local_reads.portable_queries import portable_queries
-from ropewalk.app.node.local_reads.protocol import SILENCE_S, Headers, Hello, address_of, fingerprint_of
+from ropewalk.app.node.local_reads.portable_queries import PortableQueries
+from ropewalk.app.node.local_reads.protocol import SILENCE_S, Headers, Hello, address_of
 from ropewalk.app.node.local_reads.session import Declined, Session
 from ropewalk.app.node.optimistic.shared_memory import ChangesLost
 from ropewalk.app.state_machine.deploys.release_name import installed_packages
@@ -57,7 +57,8 @@ class LocalReader:
 
     def __init__(self, address: str, introduce: Callable[[], tuple[str, Headers]] = lambda: ("", [])) -> None:
         self._address, self._introduce = address, introduce
-        self._packages, self._fingerprint, self._portable = installed_packages(), "", set[str]()
+        self._packages = installed_packages()
+        self._portable: PortableQueries | None = None
         self.pace = Pace()
         self._reset()
         _READERS.add(self)
@@ -101,12 +102,12 @@ class LocalReader:
             with socket.socket(socket.AF_UNIX) as self._connection:
                 self._connection.settimeout(SILENCE_S)
                 self._connection.connect(self._address)
-                if not self._fingerprint:
-                    self._fingerprint, self._portable = fingerprint_of(code, self._packages), portable_queries(code)
-                if not self._portable:
+                if (portable := self._portable) is None or not portable.is_current:
+                    portable = self._portable = PortableQueries(code, self._packages)
+                if not portable.names:
                     raise Declined("Its queries name settings, or other objects that may differ from the node's.")
-                hello = Hello(self._fingerprint, self.pace.permit_s, *self._introduce())
-                session = Session(code, self._connection, hello, self._portable)
+                hello = Hello(portable.fingerprint, self.pace.permit_s, *self._introduce())
+                session = Session(code, self._connection, hello, portable)
                 try:
                     self._renew_while_used(session, stopping)
                 except ConnectionError:

@@ -19,6 +19,7 @@ import msgspec
 from ropewalk.app.callables.calls.functions import Function
 from ropewalk.app.callables.registry import Registry
 from ropewalk.app.database.messages import RESULT, Call, encode_query
+from ropewalk.app.node.local_reads.portable_queries import PortableQueries
 from ropewalk.app.node.local_reads.protocol import SILENCE_S, Hello, Permit, is_own_users
 from ropewalk.app.node.optimistic.shared_memory import ChangeRing, ChangesLost
 from ropewalk.app.node.optimistic.store_copy import Slice, StoreCopy
@@ -55,7 +56,7 @@ class Declined(Exception):
 class Session:
     """A session for the `portable` queries, on a socket that its owner closes. Raises Declined or OSError."""
 
-    def __init__(self, code: Registry, connection: socket.socket, hello: Hello, portable: set[str]) -> None:
+    def __init__(self, code: Registry, connection: socket.socket, hello: Hello, portable: PortableQueries) -> None:
         self._portable = portable
         self._connection, self._lock, self._context = connection, threading.Lock(), copy_context()
         self._permit = Permit()
@@ -174,10 +175,12 @@ class Session:
         sent_s = monotonic()
         self._connection.sendall(framed(counts))
         permit = self._receive(Permit)
+        if not self._portable.is_current:
+            raise Declined("A name in its queries has got another value.")
         if not permit.queries:
             raise Declined("Its credential has ended, or the node must check each of its requests.")
         self._permit = msgspec.structs.replace(
-            permit, queries=permit.queries & self._portable, for_s=sent_s + permit.for_s
+            permit, queries=permit.queries & self._portable.names, for_s=sent_s + permit.for_s
         )
         return sum(each.returned for each in counts.values())
 

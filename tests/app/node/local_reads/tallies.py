@@ -1,6 +1,7 @@
 """An app whose queries say which process has run them. TALLIES_RELEASE=2 is a deploy with a migration."""
 
 import os
+import sys
 from datetime import datetime, timedelta
 from decimal import Decimal
 
@@ -15,6 +16,8 @@ from ropewalk.host.system import now_ns
 from ropewalk.storage.ports.segment_store import open_store
 
 RELEASE = int(os.environ.get("TALLIES_RELEASE", "1"))
+
+UNIT = 1
 
 app = App("tallies")
 
@@ -89,6 +92,16 @@ def third() -> tuple[Decimal, int]:
 @app.query
 def home() -> tuple[str, int]:
     return os.environ.get("HOME", ""), os.getpid()
+
+
+@app.query
+def unit() -> tuple[int, int]:
+    return UNIT, os.getpid()
+
+
+@app.command
+def set_unit(value: int) -> None:
+    sys.modules[__name__].UNIT = value
 
 
 @app.query(timeout_s=5)

@@ -346,6 +346,15 @@ def test_a_forked_process_drops_its_parents_copy_and_gets_its_own(node):
         assert reader.session is session
 
 
+def test_a_session_ends_when_the_node_assigns_to_a_name_in_a_query(node):
+    with connected(node.url) as reader:
+        attach(reader)
+        assert tallies.unit.call_sync()[0] == 1
+        tallies.set_unit.call_sync(2)
+        assert tallies.unit.call_sync() == (2, node.process.pid)
+        tallies.set_unit.call_sync(1)
+
+
 def test_a_process_with_another_release_name_uses_the_node(node, monkeypatch, caplog):
     monkeypatch.setenv("ROPEWALK_RELEASE", "web")
     with connected(node.url):

@@ -3,26 +3,31 @@
 import logging
 import math
 import os
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from decimal import Decimal
 from functools import cache
 from os import getenv
 from types import SimpleNamespace
+from typing import ClassVar
 from zoneinfo import ZoneInfo
 
+import pytest
 from pydantic import BaseModel
 
 from ropewalk import App
-from ropewalk.app.node.local_reads.portable_queries import portable_queries
+from ropewalk.app.node.local_reads.portable_queries import PortableQueries
 from ropewalk.runtime.determinism.code_fingerprint import code_fingerprint
 
 LOG = logging.getLogger(__name__)
 BERLIN = ZoneInfo("Europe/Berlin")
-TAXES = {"de": Decimal("0.19")}
+TAXES = (("de", Decimal("0.19")),)
+PRICES = {"tea": 3}
+price_of = PRICES.get
+rate = discount = 1
 SETTINGS = SimpleNamespace(currency="EUR")
-SHOPS = [SETTINGS]
-RATES = {}
+SHOPS = (SETTINGS,)
 
 
 @dataclass
@@ -36,7 +41,7 @@ class Customer(BaseModel):
 
     @property
     def tax(self) -> Decimal:
-        return TAXES["de"]
+        return dict(TAXES)["de"]
 
 
 class Price(BaseModel):
@@ -45,6 +50,18 @@ class Price(BaseModel):
     @property
     def currency(self) -> str:
         return SETTINGS.currency
+
+
+class Limits:
+    SEATS = 4
+    BY_SHOP: ClassVar = {"a": 1}
+
+
+@asynccontextmanager
+async def lifespan(_):
+    global rate
+    rate = 2
+    yield
 
 
 @cache
@@ -94,16 +111,49 @@ def test_only_queries_on_tables_and_constants_are_portable():
         return SHOPS[0].currency
 
     @app.query
-    def filled_later() -> int:
-        return len(RATES)
+    def mutable() -> int:
+        return PRICES["tea"]
 
     @app.query
     def remembered() -> str:
         return cached()
 
-    assert portable_queries(app.code) == {"plain", "nested"}
+    @app.query
+    def bound_method() -> int:
+        return price_of("tea")
+
+    @app.query
+    def assigned() -> int:
+        return rate
+
+    @app.query
+    def class_attribute() -> int:
+        return Limits.BY_SHOP["a"]
+
+    @app.query
+    def imported() -> str:
+        from os import environ
+
+        return environ["CURRENCY"]
+
+    assert PortableQueries(app.code, []).names == {"plain", "nested"}
     app.table(Price)
-    assert not portable_queries(app.code)
+    assert not PortableQueries(app.code, []).names
+
+
+@pytest.mark.parametrize("name", ["discount", "Limits.SEATS"])
+def test_an_assignment_from_outside_is_noticed(name, monkeypatch):
+    app = App("shop")
+
+    @app.query
+    def seats() -> int:
+        return Limits.SEATS * discount
+
+    before = PortableQueries(app.code, [])
+    assert (before.names, before.is_current) == ({"seats"}, True)
+    monkeypatch.setattr(f"{__name__}.{name}", 7)
+    assert not before.is_current
+    assert PortableQueries(app.code, []).fingerprint != before.fingerprint
 
 
 def test_a_fingerprint_tells_time_zones_apart():
