@@ -69,7 +69,9 @@ TIMED = Load("commands on two random rows, with an insert and app.now()", "/comm
 ZIPF = Load("commands on two rows from Zipf 0.99", "/commands/two_rows", two_popular_players)
 HOT_ROW = Load("commands on a random row and one hot row", "/commands/two_rows", one_rival)
 JOB = Load("commands that enqueue a job", "/commands/job", points=1, backlog_max=256, opens_shards_of="-jobs")
-WORKFLOW = Load("commands that start a workflow", "/commands/workflow", points=2, backlog_max=96)
+WORKFLOW = Load(
+    "commands that start a workflow", "/commands/workflow", points=2, backlog_max=96, opens_shards_of="-workflows"
+)
 QUERY = Load("queries of one row", "/queries/query")
 QUERY_BY_GET = Load(
     "queries of one row by GET", "/queries/query", lambda rows: b"name=p%d" % randint(1, rows), method="GET"

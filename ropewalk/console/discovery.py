@@ -34,6 +34,7 @@ from ropewalk.coordination.workflows.messages import View as RunView
 from ropewalk.coordination.workflows.state import State as RunState
 from ropewalk.core.machine import Event
 from ropewalk.errors import NotAccepted, RopewalkError
+from ropewalk.http.companions import locate
 from ropewalk.runtime.calls.inspections import Inspection
 from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.local import LocalPartition
@@ -307,7 +308,7 @@ class Sources:
     async def find_run(self, service: str, id_: str, number: int = 0) -> RunView | None:
         """Return a workflow run with its journal, or None if the service has no such run."""
         own, query = self.workflows.get(service), GetRun(id_, number)
-        return None if own is None else await self.reads.ask(own, own.partition_about(query), query, RunView | None)
+        return None if own is None else await self.reads.ask(own, await locate(own, query), query, RunView | None)
 
     async def list_sagas(
         self,

@@ -42,12 +42,14 @@ class ServiceSize(msgspec.Struct, frozen=True):
 
     After an online split, `partitions` is still the number that it was created with, and `logs` counts all.
     With `wants_single`, the node can run the commands of a single partition on a replica, and so should have one.
+    Each added log of a service that is `sharded_with` another has the nodes of that one's previous partition.
     """
 
     partitions: int
     homes: int = 0
     logs: int = 0
     wants_single: bool = False
+    sharded_with: str = ""
 
 
 class RosterEntry(msgspec.Struct, frozen=True):
@@ -125,7 +127,16 @@ def place(roster: Roster, service: str, partitions: int) -> Mapping[str, Sequenc
                 *_, name = min((crowding(log, name), loads[name], score(log, name), name) for name in free)
                 placed[log].append(name)
                 loads[name] += 1
-    return {log: sorted(placed[log]) for log in logs[:count]}
+    shards = _shards_placed(roster, nodes, service) if count > partitions else {}
+    return {log: shards.get(log) or sorted(placed[log]) for log in logs[:count]}
+
+
+def _shards_placed(roster: Roster, nodes: Roster, service: str) -> Mapping[str, Sequence[str]]:
+    """Return the nodes of the logs that a service has, or may get, for the partitions of another."""
+    app = max(each.services[service].sharded_with for each in nodes.values())
+    sizes = [each.services[app].partitions for each in nodes.values() if app in each.services]
+    tables = place(roster, app, max(sizes)).values() if sizes else ()
+    return {log_name(service, at): names for at, names in enumerate(tables, 1) if nodes.keys() >= {*names}}
 
 
 def with_replica_in(region: str, log: str, placed: Sequence[str], nodes: Roster) -> Sequence[str]:

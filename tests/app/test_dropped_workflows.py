@@ -121,7 +121,7 @@ def test_the_checks_and_a_test_say_what_happens_to_the_runs():
         with pytest.raises(Rejected, match="To leave them stuck, if none has a step to undo"):
             test.restart(shop([], has_order=False, is_declared=False).app)
         new, (app, _, journal) = shop([], has_order=False).app, test._partitions
-        [finding] = replay_findings(new.code, journal.machine, app.machine.schema)
+        [finding] = replay_findings(new.code, [journal.machine], app.machine.schema)
         assert finding.startswith("The dropped workflow order has 1 unfinished run,")
         test.restart(new)
         assert [each.kind for each in test._partitions[-1].machine.findings(0)] == ["dropped_runs"]

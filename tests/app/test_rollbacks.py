@@ -272,7 +272,7 @@ def test_a_run_that_has_taken_a_new_step_waits_and_is_not_stuck():
         test.restart(new.app)
         new.fulfil.start_sync()
         test.advance(seconds=15)
-        assert not list(replay_findings(old.app.code, test._partitions[-1].machine, test._machines[0].schema))
+        assert not list(replay_findings(old.app.code, [test._partitions[-1].machine], test._machines[0].schema))
         test.restart(old.app)
         test.advance(seconds=15)
         test.restart(new.app)

@@ -221,7 +221,7 @@ class DeployHistory:
 
     def unended_runs(self):
         return list(
-            unended_runs(self.node.companions["shop-workflows"].replicas[0].partition.machine, with_stuck=True)
+            unended_runs([self.node.companions["shop-workflows"].replicas[0].partition.machine], with_stuck=True)
         )
 
     # Calls.

@@ -3,6 +3,7 @@
 import signal
 
 from ropewalk.coordination.jobs.limits import QUEUE_PARTITIONS_MAX
+from ropewalk.coordination.jobs.shard_marks import shard_of
 from tests.rolling_upgrade import parcels
 from tests.rolling_upgrade.cluster import NODES
 from tests.rolling_upgrade.workloads import Workload
@@ -24,8 +25,10 @@ class Parcels(Workload):
     async def after_upgrade(self, node):
         if node < NODES[-1]:
             assert not await self.shards_with_jobs()
+            assert not await self.has_runs_in_shards()
             return
         await until(self.has_jobs_in_several_shards, every_s=1)
+        await until(self.has_runs_in_shards, every_s=1)
         await self.cluster.restart(0, "new", signal.SIGKILL)
         assert await self.cluster.becomes_healthy(0)
 
@@ -36,6 +39,9 @@ class Parcels(Workload):
 
     async def has_jobs_in_several_shards(self):
         return len(await self.shards_with_jobs()) > 1
+
+    async def has_runs_in_shards(self):
+        return any(shard_of(each["id"]) for each in (await self.cluster.send(0, "/workflows?order=newest"))["items"])
 
     def expected(self, replies):
         scans = {f"{kind}/{number}": 1 for kind in parcels.KINDS for number in replies}

@@ -143,7 +143,9 @@ def soak(
             report(f"Valid attempts before each crash, and at the end: {attempts}")
             assert any(attempts)
         if partitions > 1 and nodes * workers > 1:
-            assert "untidy-jobs/2" in wait(deployment.get, deployment.nodes[0], "/../health").text, "no shards"
+            beside = wait(deployment.get, deployment.nodes[0], "/health").json()["beside"]
+            sharded = {each["service"] for each in beside if len(each["partitions"] + each["elsewhere"]) > 2}
+            assert {"untidy-jobs", "untidy-workflows"} <= sharded, "no shards"
         check_books(deployment, done)
         wait(is_unlocked, splits.partitions, model.books_of(done).sampled)
         wait(lambda: live_balances() == model.books_of(done).balances)

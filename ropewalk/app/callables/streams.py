@@ -79,7 +79,9 @@ def append_reply(reply: Reply) -> bytes:
 async def append(node: ServiceHandle, command: AppendItems, *, deadline_s: float) -> bytes:
     """Make one attempt of a write, and return the encoded reply."""
     from ropewalk.coordination.jobs import client
+    from ropewalk.coordination.jobs.own_worker import claim_if_direct
 
+    await claim_if_direct(node, command.job, command.attempt, deadline_s=deadline_s)
     return append_reply(await client.submit(node, command, deadline_s=deadline_s))
 
 

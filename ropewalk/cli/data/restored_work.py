@@ -188,9 +188,11 @@ async def hold_app_timers(engine: Engine, head: Head) -> None:
     """Stop the expiry and the timeouts of the apps in a just-restored engine, which the logs decide by themselves."""
     apps = await apps_in(head, engine)
     for app in apps:
-        if journal_log(app) in head.partitions:
-            journal = journal_service(app, {}, defers_timeouts=True)
-            await _write(journal, await engine.open(journal.name, 0), [HoldTimeouts(is_held=True)])
+        journal = journal_service(app, {}, defers_timeouts=True)
+        for number in [at.partition for at in head.partitions.values() if at.service == journal.name]:
+            await _write(
+                journal, await engine.open(journal.name, number), [HoldTimeouts(is_held=True)], number=number
+            )
     for at in head.partitions.values():
         # A new partition without records gets the hold from its parent.
         if at.service in apps and at.reached.position != START:
@@ -284,8 +286,9 @@ async def _runs(owner: str, engine: Engine, head: Head) -> list[PendingRuns]:
     counts: dict[str, Counter[str]] = {}
     if (first := head.partitions.get(journal_log(owner))) is None:
         return []
-    service = journal_service(owner, {}, partitions=first.partitions)
-    for number in range(first.partitions):
+    is_app = bool(await apps_in(head, engine, owner))
+    service = journal_service(owner, {}, partitions=first.partitions, defers_timeouts=is_app)
+    for number in [at.partition for at in head.partitions.values() if at.service == service.name]:
         machine = (await _recovered(service, await engine.open(service.name, number), number)).machine
         for state in RunState.RUNNING, RunState.COMPENSATING, RunState.PAUSED, RunState.STUCK:
             after = ""
@@ -320,8 +323,8 @@ def _webhooks(service: str, state: State, head: Head) -> PendingWebhooks:
 
 
 async def _recovered(service: Service, storage: Storage, number: int = 0) -> Partition:
-    machine = service.machine(storage.shelf, service.places[number])
-    await recover(partition := Partition(machine, shape=shape_of(machine)), storage, service.places[number])
+    machine = service.machine(storage.shelf, place := PartitionId(service.name, number, service.partitions))
+    await recover(partition := Partition(machine, shape=shape_of(machine)), storage, place)
     return partition
 
 

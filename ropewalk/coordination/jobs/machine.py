@@ -145,13 +145,17 @@ class JobMachine(StoreMachine, ReportingMachine):
 
     def has_idle_queue(self, name: str, release: bytes) -> bool:
         """Return True if a new job in this partition's queue would be the next for a worker of this release."""
+        return self.has_open_queue(name, release) and not self._catalog.queues[name].arrivals.count
+
+    def has_open_queue(self, name: str, release: bytes) -> bool:
+        """Return True if this partition has a queue whose jobs a worker of this release would get."""
         queue, releases = self._catalog.queues.get(name), self._catalog.releases
-        if queue is None or queue.is_paused or queue.arrivals.count:
+        if queue is None or queue.is_paused:
             return False
         return bool(releases and release in releases.seen and name not in releases.declined)
 
     def releases_after(self, release: bytes) -> tuple[bytes, ...]:
-        """Return the `LeasedJob.newer` of a release for which there is an idle queue."""
+        """Return the `LeasedJob.newer` of a release for which there is an open queue."""
         return cast(Releases, self._catalog.releases).newer_than(release)
 
     def _suits_standing_poll(self, job: Enqueue) -> bool:

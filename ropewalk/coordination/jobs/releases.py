@@ -13,6 +13,7 @@ from typing import Final
 import msgspec
 
 from ropewalk.coordination.jobs.messages import LeasedJob, Poll
+from ropewalk.coordination.jobs.shard_marks import shard_of
 
 _KEPT: Final = 64
 
@@ -20,15 +21,19 @@ NO_STAMPS: Final = "Its worker runs Ropewalk 0.5.0 or earlier, which can't conve
 
 UNREADABLE: Final = "Its worker runs an earlier release of Ropewalk, which can't read the run."
 
-ACTIVATION_FORM: Final = 14
+ACTIVATION_FORM: Final = 15
 """The newest form of a workflow's activation. It is the version of the journal's machine that has introduced it."""
 
 _FORM_OF_06: Final = 9
+_FORM_OF_SHARDS: Final = 15
 _FORM: Final = re.compile(rb"\[(\d{1,9}),")
 
 
 def can_read(poll: Poll, job: LeasedJob) -> bool:
     """Return False for an activation whose form an app's worker doesn't know. Polls of 0.6.0 have no `reads`."""
+    if poll.release and poll.reads < _FORM_OF_SHARDS and job.id.startswith("workflow/") and shard_of(job.id):
+        # Even a step's job would get another key there.
+        return False
     form = _FORM.match(job.arguments) if job.queue.startswith("workflow/") else None
     if form is None:
         return True

@@ -6,7 +6,8 @@ its next poll with the leader (`standing_polls`), which any later exchange overt
 
 A node also has a worker for each shard that it leads. They share the slots of its main worker, which has precedence.
 
-A node's worker may also begin a job that the queue doesn't have yet. The next poll claims its lease.
+A node's worker may also begin a job that the queue doesn't have yet. A poll claims its lease once it has taken
+long, or has a result that its sender needs.
 
 Promise:    a result is reported until the queue has recorded or refused it; a job is cancelled when its lease is
             lost, or can't be renewed in time; a stopping worker finishes its jobs or hands them back; a result that
@@ -103,6 +104,9 @@ _NEARLY_IDLE_JOBS: Final = 8
 _MAIN_SLOTS_MIN: Final = 8
 """The slots that the workers of shards leave free. When slots are scarce, only the main worker leases jobs."""
 
+_UNCLAIMED_MAX: Final = 400
+"""The jobs that a worker may have without leases. One poll must be able to claim them all."""
+
 SETTLED: Final = b'{"is_settled":true}'
 """The result of a job whose sender knows its end already. Unless the queue has that job, it is not reported."""
 
@@ -112,6 +116,8 @@ class _Unclaimed(NamedTuple):
 
     job: Enqueue
     timers: Sequence[asyncio.TimerHandle]
+    is_over: asyncio.Event
+    """Set once it has a lease, or needs none any more."""
 
 
 class WorkerContext(NamedTuple):
@@ -243,8 +249,8 @@ class Worker:
         self._cancelled: set[tuple[str, int]] = set()
         self._results: list[AttemptResult] = []
         self._unclaimed: dict[tuple[str, int], _Unclaimed] = {}
-        self._claiming: Collection[tuple[str, int]] = ()
-        """Those of the unclaimed jobs that a poll has named, and that the queue may therefore have."""
+        self._claiming: set[tuple[str, int]] = set()
+        """Those of the unclaimed jobs that polls name, and that the queue may therefore have."""
         self._variables = copy_context()
         self._has_news, self._is_idle, self._has_room = asyncio.Event(), asyncio.Event(), asyncio.Event()
         self._expiry: asyncio.TimerHandle | None = None
@@ -306,19 +312,41 @@ class Worker:
             return False
         return len(self._running) + len(self._results) < min(_NEARLY_IDLE_JOBS, self._concurrency)
 
-    def start_unclaimed(self, job: Enqueue, *, newer: tuple[bytes, ...], since_s: float) -> bool:
+    @property
+    def unclaimed_room(self) -> int:
+        """The number of further jobs that it may begin without leases. Half of its slots are kept for the queue."""
+        load = self._load + sum([peer._load for peer in self._peers if peer is not self])
+        return 0 if self._is_draining or 2 * load >= self._concurrency else _UNCLAIMED_MAX - len(self._unclaimed)
+
+    def start_unclaimed(
+        self, job: Enqueue, *, newer: tuple[bytes, ...], since_s: float, trace: dict[str, str]
+    ) -> bool:
         """Begin a job that its sender leaves to this worker for a lease from `since_s`. Return False if it can't."""
         claim_s, held = since_s + self._lease_s / _HEARTBEATS, (job.id, 1)
         if self._is_draining or self._loop.time() >= claim_s:
             return False
         timers = (
-            self._loop.call_at(claim_s, self._has_news.set),
+            self._loop.call_at(claim_s, self._claim_soon, held),
             self._loop.call_at(since_s + self._lease_s, self._give_up_lease, held),
         )
-        self._unclaimed[held] = _Unclaimed(job, timers)
+        self._unclaimed[held] = _Unclaimed(job, timers, asyncio.Event())
+        if self._started_max is not None:
+            # The quota is for the queue's jobs.
+            self._started_max += 1
+        leased = LeasedJob(job.id, job.queue, job.arguments, 1, 0, newer=newer, trace=trace)
         # Not in the caller's context, which may have its identity, its deadline or its own job.
-        self._variables.copy().run(self._begin, [LeasedJob(job.id, job.queue, job.arguments, 1, 0, newer=newer)])
+        self._variables.copy().run(self._begin, [leased])
         return True
+
+    async def claim(self, held: tuple[str, int], *, within_s: float) -> None:
+        """Wait for the lease of an attempt, if that runs here without one."""
+        if (unclaimed := self._unclaimed.get(held)) is not None:
+            self._claim_soon(held)
+            await is_set_within(unclaimed.is_over, within_s)
+
+    def _claim_soon(self, held: tuple[str, int]) -> None:
+        self._claiming.add(held)
+        self._has_news.set()
 
     def leave_to_others(self, queues: Collection[str]) -> None:
         """Take no new job from these queues, until the next call. Running jobs go on."""
@@ -500,11 +528,14 @@ class Worker:
     async def _exchange(self, results: Sequence[AttemptResult], *, is_leaving: bool) -> None:
         """Report the oldest results, renew the leases, and start new jobs."""
         sent_s = self._loop.time()
-        holding = [*self._running, *((each.id, each.attempt) for each in self._results[len(results) :])]
+        # Claiming all would give each a result to report, and so cause further polls, which would claim further jobs.
+        self._claiming.update([held for held in self._unclaimed if is_leaving or held not in self._running])
+        claiming = [held for held in self._unclaimed if held in self._claiming]
+        holding = [held for held in self._running if held not in self._unclaimed or held in self._claiming]
+        holding += [(each.id, each.attempt) for each in self._results[len(results) :]]
         # Results that wait for a later poll keep their jobs' places, or large ones would pile up without a bound.
         limit = max(0, self._free - (len(self._results) - len(results)))
-        self._claiming = claiming = [*self._unclaimed]
-        claims = [each.job for each in self._unclaimed.values()]
+        claims = [self._unclaimed[held].job for held in claiming]
         self._unfinished.update([job.queue for job in claims])
         poll = self._new_poll(limit, holding, results, is_leaving=is_leaving)
         if claims:
@@ -596,6 +627,8 @@ class Worker:
 
     def _forget_unclaimed(self, held: tuple[str, int]) -> None:
         if (unclaimed := self._unclaimed.pop(held, None)) is not None:
+            self._claiming.discard(held)
+            unclaimed.is_over.set()
             for timer in unclaimed.timers:
                 timer.cancel()
 

@@ -33,6 +33,7 @@ from ropewalk.coordination.jobs.limits import VALUE_BYTES_MAX, WRAPPED_VALUE_BYT
 from ropewalk.coordination.jobs.messages import Declined, Enqueue, FinalFailure, LeasedJob, Stamped
 from ropewalk.coordination.jobs.receipts import RECEIPTS, Receipts
 from ropewalk.coordination.jobs.retry_after import pause_ms_of
+from ropewalk.coordination.jobs.shard_marks import unmarked
 from ropewalk.coordination.jobs.value_sizes import size_problem
 from ropewalk.coordination.workflows.dispatch import child_id
 from ropewalk.coordination.workflows.flow import (
@@ -927,7 +928,7 @@ class _Run:
     def _key_prefix(self, ask: StepRequest) -> str:
         if self._activation.is_successor:
             return f"{self._id}/{self._activation.began_ns}"
-        return key_prefix(self._id, self._replay.terms, ask.name, self._activation.run_number)
+        return key_prefix(unmarked(self._id), self._replay.terms, ask.name, self._activation.run_number)
 
     def _key_of(self, ask: StepRequest) -> str:
         """Return the key that a step has had. That of an app's job or child comes from its id."""
@@ -935,9 +936,9 @@ class _Run:
         match function.target if isinstance(function, Call) and self._workflow.terms else None:
             case Enqueue() as job:
                 suffix = _key_suffix(ask) if job.options.context else ""
-                return job_id(self._id, incarnation, f"step/{self._marked(ask)}") + suffix
+                return job_id(unmarked(self._id), incarnation, f"step/{self._marked(ask)}") + suffix
             case Child():
-                return child_id(self._id, incarnation, self._marked(ask))
+                return child_id(unmarked(self._id), incarnation, self._marked(ask))
         return f"{self._key_prefix(ask)}/{self._marked(ask)}{_key_suffix(ask)}"
 
     def _share_number(self) -> None:

@@ -44,7 +44,7 @@ from ropewalk.core.limits import DEADLINE_DEFAULT_S
 from ropewalk.core.machine import NO_ID
 from ropewalk.core.old_marks import without_type_stamp
 from ropewalk.errors import invalid
-from ropewalk.http.companions import ANYBODY, ask_as, call_companion, list_all, list_by_id, not_refused
+from ropewalk.http.companions import ANYBODY, ask_as, call_companion, list_all, list_by_id, locate, not_refused
 from ropewalk.http.endpoints import CallOptions
 from ropewalk.http.problems import Problem
 from ropewalk.runtime.service.arguments import as_request_id, check_deadline
@@ -97,7 +97,9 @@ async def submit_start(
 async def wait_workflow(node: ServiceHandle, id_: str, *, deadline_s: float = DEADLINE_DEFAULT_S) -> Summary:
     """Wait until a run has ended or is stuck. Raises NotAccepted after `deadline_s`."""
     check_deadline(deadline_s)
-    async with _RUNS.watch(node, id_) as watch:
+    journal = _RUNS.companion(node)
+    # Before the summary is read, so that the run's end can't be missed.
+    async with journal.partitions[await locate(journal, GetSummary(id_))].subscribe(id_) as watch:
         return await _RUNS.wait(watch, id_, await _summary(node, id_), deadline_s=deadline_s)
 
 

@@ -5,7 +5,7 @@ Checked by: tests/coordination/workflows/test_direct_runs.py
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
 from itertools import count
@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from ropewalk.coordination.jobs.limits import JOB_LEASE_S
 from ropewalk.coordination.jobs.own_worker import direct_attempt, own_worker
+from ropewalk.coordination.jobs.worker import Worker
 from ropewalk.coordination.workflows.journal_client import JournalClient
 from ropewalk.coordination.workflows.messages import Granted, ListDirect, Note, Reclaim, Start, queue_name
 from ropewalk.coordination.workflows.state import Holder, What
@@ -48,15 +49,27 @@ async def start(node: ServiceHandle, journal: ServiceHandle, command: Start, opt
     unstarted, attempt = _UNSTARTED.get((node.cluster, node.name)), direct_attempt(node, queue_name(command.workflow))
     if unstarted is None or attempt is None:
         return await call_companion(journal, command, options)
-    holder = Holder(attempt.worker.lock, attempt.worker.name, next(_serials))
+    holder = new_holder(attempt.worker)
     try:
         reply = await call_companion(journal, replace(command, holder=holder), options)
     except (OutcomeUnknown, asyncio.CancelledError):
         unstarted.put_nowait(Reclaim(command.id, holder))
         raise
-    if isinstance(reply, Granted) and not attempt.begin(reply.job):
+    if isinstance(reply, Granted) and not attempt.begin(reply.job, {}):
         unstarted.put_nowait(Reclaim(command.id, holder))
     return reply
+
+
+def new_holder(worker: Worker) -> Holder:
+    """Return a worker as the holder of the runs that one command may grant it."""
+    return Holder(worker.lock, worker.name, next(_serials))
+
+
+def give_back(node: Node, runs: Iterable[Reclaim]) -> None:
+    """Have runs enqueued that this process may have been granted, and won't begin."""
+    if (unstarted := _UNSTARTED.get((node.cluster, node.name))) is not None:
+        for run in runs:
+            unstarted.put_nowait(run)
 
 
 class EndWatcher:
@@ -84,10 +97,10 @@ async def reclaim_own(node: Node, journal: Node) -> NoReturn:
         # A leader of release 0.10.0 rejects the query and the command, and has no direct runs.
         with suppress(Rejected):
             for partition in journal.partitions:
-                for run in await retry(partial(_direct_runs, partition, STRONG), pause_s=_PAUSES_S):
+                for run in await retry(partial(list_direct, partition, STRONG), pause_s=_PAUSES_S):
                     worker = own_worker(node)
                     is_own = worker is not None and run.holder.worker == worker.name
-                    if run.holder.lock == node.cluster.lock_name and not is_own:
+                    if run.holder.worker and run.holder.lock == node.cluster.lock_name and not is_own:
                         unstarted.put_nowait(run)
         while True:
             run = await unstarted.get()
@@ -102,13 +115,14 @@ async def reclaim_orphans(journal: Node, partition: PartitionHandle) -> NoReturn
     looks: dict[Reclaim, int] = {}
     while True:
         with suppress(NotAccepted, OutcomeUnknown):
-            looks = {run: looks.get(run, 0) + 1 for run in await _direct_runs(partition, ANY_STALENESS)}
+            looks = {run: looks.get(run, 0) + 1 for run in await list_direct(partition, ANY_STALENESS)}
             for run in [run for run, seen in looks.items() if seen > _LOOKS]:
                 await call_companion(journal, run)
         await asyncio.sleep(JOB_LEASE_S / _LOOKS)
 
 
-async def _direct_runs(partition: PartitionHandle, level: ReadLevel) -> list[Reclaim]:
+async def list_direct(partition: PartitionHandle, level: ReadLevel) -> list[Reclaim]:
+    """Return the commands that reclaim some of a partition's direct runs."""
     read = await partition.read(encode_message(ListDirect()), level=level)
     runs: list[Reclaim] = decode_value(read.answer, list[Reclaim])
     return runs

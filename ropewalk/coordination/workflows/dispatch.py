@@ -20,6 +20,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ropewalk.coordination.jobs.messages import CancelJobs, Enqueue, JobEnded, JobState, QueueSettings, RemoveJobs
+from ropewalk.coordination.jobs.shard_marks import marked, shard_of, unmarked
 from ropewalk.coordination.workflows.limits import ACTIVATION_TRIES, WORDS_CHARS_MAX
 from ropewalk.coordination.workflows.messages import (
     Activation,
@@ -74,6 +75,10 @@ class WorkflowSettings(msgspec.Struct, frozen=True, omit_defaults=True):
     queue: PartitionId
     defers_timeouts: bool = False
     kept_s_by_workflow: dict[str, int] = {}
+
+    def log_of(self, id_: str) -> str:
+        """Return the log of a run. The settings of one of the `shards` name that partition as their `own`."""
+        return self.own.log_name if self.own.partition else self.own.log_of(id_)
 
     def kept_s_of(self, id_: str, run: Run) -> int:
         """Return a run's retention. A child has that of the run at the top, through which it can be forgotten."""
@@ -157,7 +162,7 @@ def activation_job(id_: str, run: QueuedRun, settings: WorkflowSettings, now_ns:
     queue = queue_settings(run.workflow)
     return Enqueue(
         job_id(id_, run.began_ns, str(run.activation)), queue.name, arguments, priority=run.priority, settings=queue,
-        reply_to=settings.own.log_of(id_),
+        reply_to=settings.log_of(id_),
     )  # fmt: skip
 
 
@@ -174,19 +179,19 @@ def parked(id_: str, run: QueuedRun, ended: JobEnded, now_ns: int, version: int)
 
 
 def delegated(
-    id_: str, run: QueuedRun, note: Note, marked: str, settings: WorkflowSettings
+    id_: str, run: QueuedRun, note: Note, step: str, settings: WorkflowSettings
 ) -> tuple[str, list[Effect]]:
-    """Return the id of the job or child of a note's `marked` step, and the messages that start it."""
+    """Return the id of the job or child of a note's step, by its `marked_step`, and the messages that start it."""
     effects: list[Effect]
     if note.job is not None:
         role = "step" if note.what is not What.UNDO_ENQUEUED else "undo" if run.version else f"undo{note.serial}"
-        other = job_id(id_, run.incarnation, f"{role}/{marked}")
-        effects = [Send("", replace(note.job, id=other, reply_to=settings.own.log_of(id_)), at=settings.queue)]
+        other = job_id(id_, run.incarnation, f"{role}/{step}")
+        effects = [Send("", replace(note.job, id=other, reply_to=settings.log_of(id_)), at=settings.queue)]
         if note.serial and role in ("step", "undo"):
             # A retry has the id of the failed job, since that is its idempotency key.
             effects.insert(0, Send("", RemoveJobs([other]), at=settings.queue))
     else:
-        other = child_id(id_, run.incarnation, marked)
+        other = child_id(id_, run.incarnation, step)
         stamp, terms = note.stamp or msgspec.UNSET, note.terms or msgspec.UNSET
         effects = [Send(other, StartChild(other, note.child, note.value, id_, run.began_ns, note.step, stamp, terms))]
     # The activation had not heard of the cancellation yet.
@@ -196,8 +201,9 @@ def delegated(
 
 
 def child_id(parent: str, incarnation: int, step: str) -> str:
-    """Return the id of the run that does a step."""
-    return f"{parent[:96]}~{checksum(job_id(parent, incarnation, step).encode())[:12].hex()}"
+    """Return the id of the run that does a step. It is in its parent's shard."""
+    shard, parent = shard_of(parent), unmarked(parent)
+    return marked(f"{parent[:96]}~{checksum(job_id(parent, incarnation, step).encode())[:12].hex()}", shard)
 
 
 def is_child_id(id_: str) -> bool:

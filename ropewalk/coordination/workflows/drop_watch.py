@@ -21,6 +21,7 @@ from ropewalk.coordination.workflows.messages import Operate, queue_name, run_of
 from ropewalk.coordination.workflows.state import State
 from ropewalk.host.retry_loops import retry
 from ropewalk.host.tasks import open_tasks
+from ropewalk.http.companions import call_companion
 from ropewalk.runtime.node.node import Node
 
 _PAGE_PAUSE_S: Final = 0.02
@@ -34,7 +35,7 @@ async def follow_drops(node: Node, journal: Node, *, dropped: Collection[str], d
     """Keep exactly the runs of the `dropped` workflows marked, for as long as this node leads their journal."""
     states: list[State] = [*UNDER_WAY] if dropped else []
     machines = [cast(WorkflowMachine, each.partition.machine) for each in journal.local_replicas]
-    if defined and any(each.has_dropped_runs for each in machines):
+    if defined and (len(machines) < len(journal.partitions) or any(each.has_dropped_runs for each in machines)):
         states.append(State.STUCK)
     for state in states:
         await retry(partial(_change_listed, node, journal, state, dropped, defined), pause_s=_POLL_S)
@@ -64,4 +65,4 @@ async def _submit(journal: Node, commands: Iterable[Operate]) -> None:
     """Apply commands together. One is refused if its run has changed meanwhile, which needs no further step."""
     async with open_tasks() as tasks:
         for command in commands:
-            tasks.create_task(journal.call(command))
+            tasks.create_task(call_companion(journal, command))

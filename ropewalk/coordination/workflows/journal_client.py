@@ -86,7 +86,7 @@ class AwaitEntries(msgspec.Struct, frozen=True):
 class ChangedRuns(msgspec.Struct, frozen=True):
     """The runs with new entries up to the event `last`, or None if any run may have some.
 
-    `name` and `partitions` describe the service that stores the journals.
+    `name` and `partitions` describe the service that stores the journals. Its `shards` don't count.
     """
 
     runs: list[str] | None
@@ -116,11 +116,14 @@ class _ArchiveWait(msgspec.Struct):
     retry_s: asyncio.Future[float]
 
 
-def _partition(node: ServiceHandle, number: int) -> PartitionHandle:
-    partitions = companion_of(node, SUFFIX, made_by="with_workflows").partitions
-    if number >= len(partitions):
-        raise bad_request(f"There is no partition {number}. The workflows have {len(partitions)}.")
-    return partitions[number]
+async def _partition(node: ServiceHandle, number: int) -> PartitionHandle:
+    own = cast(Node, companion_of(node, SUFFIX, made_by="with_workflows"))
+    if number >= len(own.partitions):
+        if not own.topology.can_grow:
+            raise bad_request(f"There is no partition {number}. The workflows have {len(own.partitions)}.")
+        await own.refresh_topology()
+    # As in `locate`, for an id that an operator has chosen.
+    return own.partitions[number if number < len(own.partitions) else 0]
 
 
 async def _add(node: ServiceHandle, asked: AddNotes, terms: CallOptions) -> list[int]:
@@ -129,7 +132,7 @@ async def _add(node: ServiceHandle, asked: AddNotes, terms: CallOptions) -> list
         if note.what in _NOT_FROM_WORKERS or not has_valid_serial:
             raise bad_request(f"A worker can't add the entry {note.what} with the serial number {note.serial}.")
     requests = [Request(NO_ID, encode_message(note)) for note in asked.notes]
-    partition = _partition(node, asked.partition)
+    partition = await _partition(node, asked.partition)
     answers = await partition.submit(requests, deadline_s=terms.left_s, priority=Priority.CRITICAL)
     try:
         replies = [_NUMBERS.decode(reply or b"") for reply in answers.replies]
@@ -140,13 +143,14 @@ async def _add(node: ServiceHandle, asked: AddNotes, terms: CallOptions) -> list
 
 async def _read(node: ServiceHandle, asked: ReadJournals, terms: CallOptions) -> list[JournalPage | None]:
     query = encode_message(GetJournals(asked.pages))
-    read = await _partition(node, asked.partition).read(query, deadline_s=terms.left_s)
+    read = await (await _partition(node, asked.partition)).read(query, deadline_s=terms.left_s)
     pages: list[JournalPage | None] = decode_value(read.answer, list[JournalPage | None])
     return pages
 
 
 async def _await_entries(node: ServiceHandle, asked: AwaitEntries, _: CallOptions) -> ChangedRuns:
-    partition, own = _partition(node, asked.partition), companion_of(node, SUFFIX, made_by="with_workflows")
+    partition = await _partition(node, asked.partition)
+    own = cast(Node, companion_of(node, SUFFIX, made_by="with_workflows")).service
     if asked.after is not None:
         try:
             events = (await partition.read_events(asked.after, wait_s=asked.wait_s)).events
@@ -155,12 +159,12 @@ async def _await_entries(node: ServiceHandle, asked: AwaitEntries, _: CallOption
             events = None
         if events is not None:
             runs = [each.event.subject for each in events if each.event.kind == ENTRY]
-            return ChangedRuns(runs, events[-1].number if events else asked.after, own.name, len(own.partitions))
-    return ChangedRuns(None, (await partition.read_events(None)).last, own.name, len(own.partitions))
+            return ChangedRuns(runs, events[-1].number if events else asked.after, own.name, own.partitions)
+    return ChangedRuns(None, (await partition.read_events(None)).last, own.name, own.partitions)
 
 
 async def _archived(node: ServiceHandle, asked: GetArchived, terms: CallOptions) -> ArchivedPosition:
-    partition, archive = _partition(node, asked.partition), cast(Node, node).cluster.archive
+    partition, archive = await _partition(node, asked.partition), cast(Node, node).cluster.archive
     read = await partition.read(encode_message(GetJournals([])), deadline_s=terms.left_s)
     retry_s = archive.defer_steps() if archive.is_stopped else 0.0
     return ArchivedPosition(read.position, archive.restorable.get(partition.log_name, 0), retry_s)
@@ -192,10 +196,10 @@ WORKER_ENDPOINTS: Final[Sequence[Endpoint[Any, Any]]] = (_ADD, _READ, _AWAIT, _A
 
 
 class JournalClient:
-    """The `Journal` of a worker's activations. `serve` does its calls."""
+    """The `Journal` of a worker's activations, or of those in one `shard`. `serve` does its calls."""
 
-    def __init__(self, client: ServiceClient) -> None:
-        self.name = ""
+    def __init__(self, client: ServiceClient, shard: int = 0) -> None:
+        self.name, self._shard = "", shard
         self.is_connected = asyncio.Event()
         self._client = client
         self._writers: list[JournalWriter] = []
@@ -207,14 +211,14 @@ class JournalClient:
 
     async def serve(self) -> None:
         """Write, read and watch the journals until cancelled. Raises Rejected if the service refuses this worker."""
-        first = await self._ask(_AWAIT, AwaitEntries(0))
+        first = await self._ask(_AWAIT, AwaitEntries(self._shard))
         self.name = first.name
         async with open_tasks() as tasks:
             self._tasks = tasks
             for number in range(first.partitions):
                 # Before any read, so that no entry falls between a read and the events.
                 after = (await self._ask(_AWAIT, AwaitEntries(number)) if number else first).last
-                self._writers.append(JournalWriter(partial(self._send, number)))
+                self._writers.append(JournalWriter(partial(self._send, self._shard + number)))
                 self._reads.append(asyncio.Queue())
                 self._replay_slots.append(asyncio.Semaphore(_LONG_REPLAYS_MAX))
                 for task in (self._writers[-1].write(), self._read_for_ever(number), self._watch(number, after)):
@@ -261,7 +265,7 @@ class JournalClient:
         await asyncio.sleep(0)
         while waits := [each for each in self._archive_waits.pop(number) if not each.retry_s.done()]:
             self._archive_waits[number] = list(waits)
-            archived = await self._ask(_ARCHIVED, GetArchived(number))
+            archived = await self._ask(_ARCHIVED, GetArchived(self._shard + number))
             for wait in waits:
                 wait.position = archived.last if wait.position is None else wait.position
                 if (archived.retry_s or wait.position <= archived.restorable) and not wait.retry_s.done():
@@ -278,7 +282,7 @@ class JournalClient:
             waiting = waiting or [await queue.get()]
             while len(waiting) < TOGETHER_MAX and not queue.empty():
                 waiting.append(queue.get_nowait())
-            pages = await self._ask(_READ, ReadJournals(number, [query for query, _ in waiting]))
+            pages = await self._ask(_READ, ReadJournals(self._shard + number, [query for query, _ in waiting]))
             for (_, future), page in zip(waiting, pages, strict=False):
                 if not future.done():
                     future.set_result(page)
@@ -288,7 +292,7 @@ class JournalClient:
         now_s = asyncio.get_running_loop().time
         while True:
             asked_s = now_s()
-            changed = await self._ask(_AWAIT, AwaitEntries(number, after, WAIT_S))
+            changed = await self._ask(_AWAIT, AwaitEntries(self._shard + number, after, WAIT_S))
             for id_ in self._watchers if changed.runs is None else changed.runs:
                 for notify in self._watchers.get(id_, ()):
                     notify()
@@ -309,20 +313,20 @@ class _Connection(msgspec.Struct):
 
 
 class JournalClients:
-    """The journal client of each worker that has activations in progress, or has just had one."""
+    """The journal client of each worker and shard that have activations in progress, or have just had one."""
 
     def __init__(self) -> None:
-        self._connections: dict[ServiceClient, _Connection] = {}
+        self._connections: dict[tuple[ServiceClient, int], _Connection] = {}
 
     @asynccontextmanager
-    async def shared(self, client: ServiceClient) -> AsyncIterator[JournalClient]:
+    async def shared(self, client: ServiceClient, shard: int = 0) -> AsyncIterator[JournalClient]:
         """Yield a worker's journal client. If that fails, the block is interrupted with NotAccepted."""
-        connection = self._connections.get(client)
+        connection = self._connections.get((client, shard))
         if connection is None or connection.serving.done() or connection.serving.cancelling():
-            journal = JournalClient(client)
+            journal = JournalClient(client, shard)
             # In a context of its own, since it serves the traces of many runs.
             serving = asyncio.get_running_loop().create_task(journal.serve(), context=Context())
-            connection = self._connections[client] = _Connection(journal, serving, set())
+            connection = self._connections[client, shard] = _Connection(journal, serving, set())
             serving.add_done_callback(partial(_interrupt, connection.users))
         elif connection.idle_timer is not None:
             connection.idle_timer.cancel()
@@ -342,10 +346,11 @@ class JournalClients:
                 connection.idle_timer = asyncio.get_running_loop().call_later(_IDLE_S, connection.serving.cancel)
 
     async def close(self, client: ServiceClient) -> None:
-        """End the journal client of a worker that has stopped."""
-        if (connection := self._connections.pop(client, None)) is not None:
-            connection.serving.cancel()
-            await asyncio.wait([connection.serving])
+        """End the journal clients of a worker that has stopped."""
+        if serving := [self._connections.pop(key).serving for key in [*self._connections] if key[0] is client]:
+            for task in serving:
+                task.cancel()
+            await asyncio.wait(serving)
 
 
 def _interrupt(users: set[asyncio.Timeout], serving: asyncio.Task[None]) -> None:

@@ -101,5 +101,11 @@ JOURNAL_PAGE_MAX: Final = 1_000
 WAIT_MAX_S: Final = 10 * 366 * 86_400
 """The longest sleep, and the longest wait for an answer: ten years."""
 
+JOBS_PER_RUN: Final = 5
+"""A run counts as so many jobs for `shards_from`, the rate from which an app's journal gets shards."""
+
+SHARDS_MAX: Final = 256
+"""Maximum number of a journal's shards. The runs of an app's further partitions are in the journal's first."""
+
 invariant(UNENDED_MAX <= REMEMBERED_MAX, "runs that have not ended are remembered")
 invariant(3 * STEPS_MAX + FAILURES_MAX < ENTRIES_MAX, "a journal has room for every step that a run may have")

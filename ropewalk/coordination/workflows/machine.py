@@ -58,10 +58,12 @@ from ropewalk.coordination.workflows.messages import (
     Forget,
     ForgetHistory,
     ForgetIncident,
+    Grant,
     HoldTimeouts,
     Lead,
     Message,
     Note,
+    OpenShards,
     Operate,
     Query,
     Reclaim,
@@ -412,6 +414,8 @@ def _apply_to_run(
             if command.what not in _CHANGING_STATE:
                 # Only an active run takes notes, so nothing follows from these.
                 return applied
+        case Grant() | OpenShards():
+            return refusal("bad_input", "Only an app's journal has shards.")
         case Lead() | HoldTimeouts():
             return Applied(SUPERSEDED)
         case Adopt():

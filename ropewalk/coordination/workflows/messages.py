@@ -206,6 +206,27 @@ class Granted(msgspec.Struct, frozen=True, tag=True, gc=False):
     job: Enqueue
 
 
+class Grant(msgspec.Struct, frozen=True, tag="workflow_grant", gc=False):
+    """Give a `holder` up to `limit` of a shard's offered runs, if they are of these `queues`. Enqueue the others."""
+
+    ids: list[str]
+    holder: Holder
+    queues: list[str]
+    limit: int
+
+
+class GrantedJobs(msgspec.Struct, frozen=True, tag=True, gc=False):
+    """The reply to a `Grant`: the `jobs` of the activations, which the queue doesn't have."""
+
+    jobs: list[Enqueue]
+
+
+class OpenShards(msgspec.Struct, frozen=True, tag="workflow_open_shards", gc=False):
+    """Open `shards` of an app's journal until it has so many. The reply is their number."""
+
+    count: int
+
+
 class ListDirect(msgspec.Struct, frozen=True, tag="workflow_list_direct", gc=False):
     """Get the `Reclaim` for each of some of a partition's direct runs."""
 
@@ -621,7 +642,7 @@ Reason = Literal[
 
 Command = (
     Start | StartWithOptions | Answer | Operate | Lead | Note | Adopt | HoldTimeouts | ConfirmTimer | SettleStart
-    | DiscardIncidents | Rerun | Reclaim
+    | DiscardIncidents | Rerun | Reclaim | Grant | OpenShards
 )  # fmt: skip
 Timer = TimeOver | Forget | Wake | ExpireUnclaimed | ReportOvertaken | ForgetIncident | ForgetHistory
 Message = JobEnded | StartChild | ChildEnded | StreamBegun
@@ -629,5 +650,5 @@ Query = (
     GetRun | GetSummary | GetJournal | GetJournals | ListRuns | ListNewest | ListUnended | ListOverdue | ListIncidents
     | ListDirect | ListRepeatedStarts | FindUnfinishedRuns
 )  # fmt: skip
-Reply = Summary | Refused | Granted | int
+Reply = Summary | Refused | Granted | GrantedJobs | int
 """The reply to a workflow command. `Note` gets an entry number, and `Lead` a term number."""

@@ -132,6 +132,9 @@ CALLERS_RUNS_ARE_ANSWERED: Final = 15
 RUNS_MAY_BE_DIRECT: Final = 15
 """From this version, a start's `holder` is granted the first activation: see `direct_runs`."""
 
+JOURNALS_HAVE_SHARDS: Final = 15
+"""From this version, an app's journal can have `shards`. Earlier leaders have refused the command that opens them."""
+
 RERUNS_MAY_BE_CONDITIONAL: Final = 15
 """From this version, a retry from a step can require that its run is unchanged."""
 

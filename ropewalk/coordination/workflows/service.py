@@ -10,11 +10,12 @@ Checked by: tests/coordination/workflows/
 """
 
 import asyncio
+import itertools
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import msgspec
 
@@ -24,6 +25,7 @@ from ropewalk.coordination.jobs.limits import KEEP_MAX_S
 from ropewalk.coordination.jobs.messages import Enqueue, LeasedJob
 from ropewalk.coordination.jobs.schedules import Schedule
 from ropewalk.coordination.jobs.service import DROPPED_QUEUES, with_jobs
+from ropewalk.coordination.jobs.shard_marks import shard_of
 from ropewalk.coordination.jobs.value_sizes import size_problem
 from ropewalk.coordination.jobs.worker import SETTLED, Handler, JobKind, WorkerContext, running_jobs
 from ropewalk.coordination.workflows import direct_starts, incidents, overdue, repeated_starts
@@ -49,10 +51,13 @@ from ropewalk.coordination.workflows.messages import (
     Reply,
     Start,
     Timer,
+    queue_name,
 )
 from ropewalk.coordination.workflows.replay import Workflow, workflow_of
 from ropewalk.coordination.workflows.routes import workflow_operations
 from ropewalk.coordination.workflows.schedules import START_KIND
+from ropewalk.coordination.workflows.shard_leaders import serve_led_shards
+from ropewalk.coordination.workflows.shards import AppJournalMachine
 from ropewalk.coordination.workflows.state import (
     DROPPED,
     INCIDENT_COUNT,
@@ -75,7 +80,8 @@ from ropewalk.http.companions import at_each_site, with_companions
 from ropewalk.http.endpoints import operations_of
 from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.replicas.features import refuse_apps
-from ropewalk.runtime.service.extensions import ExtensionKey, extend
+from ropewalk.runtime.replicas.topology import SPLITS_ONLINE
+from ropewalk.runtime.service.extensions import SHARD_OF, SHARDED_WITH, ExtensionKey, extend
 from ropewalk.runtime.service.handles import PartitionHandle, ServiceHandle
 from ropewalk.runtime.service.retained_data import INVENTORY, RetainedData, expiring_values
 from ropewalk.runtime.service.service import Companion, Service
@@ -150,7 +156,7 @@ def with_workflows(
     )
     kinds = [*workflow_kinds(workflows.values(), wrap=wrap), *([START_KIND] if schedules else [])]
     lead = partial(_lead, barrier, workflows) if barrier else _adopt_old_runs
-    service = with_companions(service, Companion(own, lead, direct_starts.reclaim_own if barrier else None))
+    service = with_companions(service, Companion(own, lead, partial(_run_directly, workflows) if barrier else None))
     return extend(
         with_jobs(service, *kinds, schedules=schedules, is_recoverable=True),
         WORKFLOWS.to(functions),
@@ -178,7 +184,7 @@ def journal_service(
     defers_timeouts: bool = False,
     timeouts_wait_s: Callable[[], int] = int,
 ) -> Service:
-    """Return the companion that stores the runs of the service `name`."""
+    """Return the companion that stores the runs of the service `name`. That of an app `defers_timeouts`."""
     own = PartitionId(f"{name}{SUFFIX}", partitions=partitions)
     retentions = {key: each.kept_s for key, each in sorted(workflows.items()) if each.kept_s not in (0, kept_s)}
     settings = WorkflowSettings(kept_s, own, PartitionId(f"{name}{jobs.SUFFIX}"), defers_timeouts, retentions)
@@ -203,8 +209,11 @@ def journal_service(
         vet=partial(_vet, workflows),
     )
     service = extend(service, INVENTORY.to(_inventory))
+    if defers_timeouts:
+        service = extend(service, SPLITS_ONLINE.to(True), SHARDED_WITH.to(name), SHARD_OF.to(_shard_named_by))
+    kind = AppJournalMachine if defers_timeouts else WorkflowMachine
     # Its deadlines are timers. The times in its values are history.
-    options = {"kind": partial(WorkflowMachine, timeouts_wait_s=timeouts_wait_s), "rewound": lambda value, _: value}
+    options = {"kind": partial(kind, timeouts_wait_s=timeouts_wait_s), "rewound": lambda value, _: value}
     return msgspec.structs.replace(service, machine=partial(service.machine, **options))
 
 
@@ -234,10 +243,11 @@ def workflow_kinds(
 ) -> list[JobKind]:
     """Return the kinds of jobs with which a worker runs these workflows."""
     named, clients = {each.name: each for each in workflows}, JournalClients()
+    is_app = any(each.terms for each in named.values())
 
     async def handle(context: WorkerContext, job: LeasedJob) -> bytes:
         node = None if isinstance(context.at, str | Sequence) else context.at
-        async with clients.shared(context.client) as journal:
+        async with clients.shared(context.client, shard_of(job.id) if is_app else 0) as journal:
             if job.number:
                 return await activate(job, named, journal, node=node)
             watcher = direct_starts.EndWatcher(journal)
@@ -282,12 +292,20 @@ class _JobStep(msgspec.Struct, frozen=True):
 async def _lead(barrier: DeliveryBarrier, workflows: Workflows, node: Node, own: Node) -> None:
     await _adopt_old_runs(node, own)
     async with open_tasks() as tasks:
-        for each in own.partitions:
+        tasks.create_task(follow_drops(node, own, dropped=DROPPED_QUEUES.of(node.service), defined=workflows.keys()))
+        for number in itertools.count():
+            await own.wait_for_partitions(number)
+            each = own.partitions[number]
             tasks.create_task(_confirm_timers(each, partial(barrier, node, own)))
             tasks.create_task(direct_starts.reclaim_orphans(own, each))
             tasks.create_task(_compare_starts(each, workflows))
             tasks.create_task(_log_incidents(each, own.name, own.cluster.attention.now_ns))
-        await follow_drops(node, own, dropped=DROPPED_QUEUES.of(node.service), defined=workflows.keys())
+
+
+async def _run_directly(workflows: Workflows, node: Node, own: Node) -> None:
+    async with open_tasks() as tasks:
+        tasks.create_task(direct_starts.reclaim_own(node, own))
+        await serve_led_shards(node, own, [*map(queue_name, workflows)])
 
 
 async def _log_incidents(partition: PartitionHandle, name: str, now_ns: Callable[[], int]) -> None:
@@ -364,7 +382,8 @@ async def _adopt_old_runs(_: ServiceHandle, own: ServiceHandle) -> None:
             await partition.submit([Request(NO_ID, encode_value(Adopt()))])
 
     async with open_tasks() as tasks:
-        for each in own.partitions:
+        # Shards are newer than that.
+        for each in own.partitions[: cast(Node, own).service.partitions]:
             # A partition that a node of 0.2.0 still leads rejects the command.
             errors = NotAccepted, OutcomeUnknown, Rejected
             tasks.create_task(retry(partial(adopt, each), pause_s=1.0, on=errors))
@@ -382,6 +401,11 @@ def _vet(workflows: Mapping[str, Workflow], command: Command) -> None:
         msgspec.convert(command.input, workflow.input)
     except msgspec.ValidationError as error:
         raise Rejected(f"Invalid input of {workflow.name}: {error}") from error
+
+
+def _shard_named_by(message: object) -> int:
+    id_ = getattr(message, "id", None)
+    return shard_of(id_) if isinstance(id_, str) else 0
 
 
 def _id(message: msgspec.Struct) -> str:

@@ -422,12 +422,19 @@ class IncidentCount(msgspec.Struct, frozen=True, tag="incident_count", gc=False)
     kind: IncidentKind
 
 
+class ShardCount(msgspec.Struct, frozen=True, tag="shard_count", gc=False):
+    """The value of `SHARD_COUNT` in partition 0 of a journal that has `shards`."""
+
+    count: int
+
+
 Value = (
     Run | QueuedRun | Entry | Past | Listing | Partition | Adoption | Unclaimed | TimeoutHold | Overdue | Incident
-    | IncidentCount | KeyHistory | ContinuedRun | RepeatedStart
+    | IncidentCount | KeyHistory | ContinuedRun | RepeatedStart | ShardCount
 )  # fmt: skip
 
 INCIDENT_COUNT: Final = "\nincidents"
+SHARD_COUNT: Final = "\nshards"
 TIMEOUT_HOLD: Final = "\nhold"
 
 PARTITION: Final = ""

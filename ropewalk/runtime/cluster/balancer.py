@@ -15,6 +15,7 @@ from typing import Final
 
 from ropewalk.core.leader_plan import plan_handovers
 from ropewalk.core.machine import Program
+from ropewalk.core.partitioning import log_name
 from ropewalk.errors import RopewalkError
 from ropewalk.runtime.cluster.home_regions import HomeRegions
 from ropewalk.runtime.cluster.membership import BUSY_S, Member, Membership, PartitionAt
@@ -56,6 +57,8 @@ class Balancer:
         self.homes = HomeRegions()
         self.apps: dict[str, str] = {}
         """The name of the app that each service is, or accompanies."""
+        self.sharded_with: dict[str, str] = {}
+        """Each service's `SHARDED_WITH`."""
 
     def app_of(self, log: str) -> str:
         """Return the app that a partition belongs to, or an empty text."""
@@ -103,8 +106,18 @@ class Balancer:
                     successors.setdefault(each.log, []).append(member.name)
         leaders = {log: member.name for log, (member, _) in led.items()}
         nodes = {name: each.node or name for name, each in members.items()}
-        plan = plan_handovers(leaders, successors, nodes)
+        shards = {log: followed for log in leaders if (followed := self._followed_by(log)) in leaders}
+        plan = plan_handovers({log: each for log, each in leaders.items() if log not in shards}, successors, nodes)
+        for log, followed in shards.items():
+            if (to := plan.get(followed, leaders[followed])) != leaders[log] and to in successors.get(log, ()):
+                plan[log] = to
         return {log: to for log, to in plan.items() if leaders[log] == here.name}
+
+    def _followed_by(self, log: str) -> str:
+        """Return the log whose leader should lead a shard too, or an empty text for another log."""
+        service, _, number = log.rpartition("/")
+        app = self.sharded_with.get(service)
+        return log_name(app, int(number) - 1) if app and number != "0" else ""
 
     async def _return_home(self, others: Sequence[Member]) -> bool:
         """Hand partitions to replicas in their home regions that have caught up. Return False if there are none."""

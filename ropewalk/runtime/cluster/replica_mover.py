@@ -31,6 +31,7 @@ from ropewalk.runtime.cluster.membership import BUSY_S, Member, Membership, merg
 from ropewalk.runtime.cluster.rpc import ClusterRpc
 from ropewalk.runtime.replicas.replica_set import ReplicaSet
 from ropewalk.runtime.replicas.topology import can_grow, has_received_keys
+from ropewalk.runtime.service.extensions import SHARDED_WITH
 from ropewalk.runtime.service.service import Service
 from ropewalk.storage.local.roster import PlacingEngine
 from ropewalk.storage.ports.engine import InspectableEngine
@@ -160,7 +161,8 @@ class ReplicaMover:
     def add_service(self, service: Service, homes: int) -> None:
         """Put a service that has started into this node's next roster entry."""
         wants_single = self._settings.replicas is None and TO_FOLLOWERS.of(service) is not None
-        self.services[service.name] = ServiceSize(service.partitions, homes, wants_single=wants_single)
+        app = self._balancer.sharded_with[service.name] = SHARDED_WITH.of(service)
+        self.services[service.name] = ServiceSize(service.partitions, homes, 0, wants_single, app)
 
     def share_of(self, service: Service) -> int:
         """Return about how many replicas of a service this node gets."""

@@ -18,6 +18,7 @@ from typing import Final
 
 from ropewalk.errors import NotAccepted, OutcomeUnknown
 from ropewalk.net.rpc import Handler, RpcTransport
+from ropewalk.runtime.service.extensions import SHARDED_WITH
 from ropewalk.runtime.service.service import Service
 
 _REPORT_S: Final = 2.0
@@ -66,6 +67,7 @@ class Worker:
         """Each service's number of logs when the node started, with those of online splits."""
         self._offsets: dict[str, int] = {}
         self._companion_sizes: dict[str, int] = {}
+        self._sharded_with = {each.name: SHARDED_WITH.of(each) for own in services for each in own.together()}
         total = self._lowest = 0
         for service in services:
             self._offsets[service.name], total = total, total + service.partitions
@@ -78,8 +80,10 @@ class Worker:
         """Return True if a partition belongs to this worker. System services get the last.
 
         Services' partitions are dealt from the first worker up, and companions' from the last down. So a split of
-        an app or of its job queues reaches the idle workers first.
+        an app or of its job queues reaches the idle workers first. A journal's shard is with its app's partition.
         """
+        if partition and (app := self._sharded_with.get(service)):
+            return self.owns(app, partition - 1)
         added = partition - self._companion_sizes.get(service, partition + 1)
         place = self._offsets.get(service, -1) + partition if added < 0 else self._lowest - 1 - added
         return place % self.count == self.number

@@ -218,6 +218,12 @@ PROCESS_TASK: Final = ExtensionKey[Callable[[Any], Coroutine[Any, Any, None]] | 
 NEEDS_CURRENT_WORKERS: Final = ExtensionKey[Callable[[], bool] | None]("ropewalk.needs_current_workers", default=None)
 """Tells whether the service now stores values that a worker of the previous release would misread."""
 
+SHARDED_WITH: Final = ExtensionKey[str]("ropewalk.sharded_with", default="")
+"""The app whose partition N runs where partition N + 1 of this companion does, once that has been opened."""
+
+SHARD_OF: Final = ExtensionKey[Callable[[Any], int] | None]("ropewalk.shard_of", default=None)
+"""Returns the partition of such a companion that a command or query names, or 0."""
+
 AFTER_ARCHIVE: Final = ExtensionKey[Callable[[Any, int], Awaitable[None]] | None](
     "ropewalk.after_archive", default=None
 )

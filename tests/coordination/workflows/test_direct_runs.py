@@ -132,7 +132,7 @@ def test_a_run_that_is_slow_or_waits_becomes_a_job_and_repeats_no_step(arguments
                 await split(n.node, "workflow/add")
                 await passed(1)
             await n.start(**arguments)
-            assert await direct_starts._direct_runs(n.journal.partitions[0], direct_starts.STRONG)
+            assert await direct_starts.list_direct(n.journal.partitions[0], direct_starts.STRONG)
             await n.start(**arguments)
             await passed(JOB_LEASE_S / 2)
             assert await running(n.node) == ("seconds" in arguments)

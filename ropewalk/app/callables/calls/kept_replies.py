@@ -21,6 +21,7 @@ from ropewalk.app.database.messages import KEY_REUSED, RESULT, RESULT_OUTDATED, 
 from ropewalk.app.database.rows.encodings import SecretUse
 from ropewalk.app.database.transactions.step_replies import Run
 from ropewalk.coordination.jobs.receipts import Receipts
+from ropewalk.coordination.jobs.shard_marks import unmarked
 from ropewalk.core import json_layouts
 from ropewalk.core.codec import checksum
 
@@ -80,4 +81,5 @@ def run_of(app: str, step: "StepIdentity | None", use: SecretUse | None) -> Run 
     """Return the job or run of an app that a step belongs to."""
     if step is None:
         return None
-    return Run(app, step.run, step.incarnation, bool(step.step), has_secret=use is not None and use.is_used)
+    has_secret = use is not None and use.is_used
+    return Run(app, unmarked(step.run), step.incarnation, bool(step.step), has_secret=has_secret)

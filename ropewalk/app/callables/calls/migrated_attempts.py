@@ -21,6 +21,7 @@ from ropewalk.app.database.evolution.chain import Unconvertible
 from ropewalk.app.database.evolution.stamps import AppCode, decoded
 from ropewalk.app.database.messages import Call, LeasedCall, StampedCall
 from ropewalk.coordination.jobs.messages import GetJob, JobState, JobView
+from ropewalk.coordination.jobs.shard_marks import unmarked
 from ropewalk.coordination.workflows.messages import run_of_job
 from ropewalk.core.callers import Caller
 from ropewalk.errors import NotAccepted
@@ -114,10 +115,10 @@ def _claim_in(lease: str) -> KeyClaim | None:
 
 def _is_own_key(claim: KeyClaim) -> bool:
     """Return True if the key contains `this_step().key` of the claim's job, or of a step of its run."""
-    if _contains(claim.key, claim.job):
+    if _contains(claim.key, job := unmarked(claim.job)):
         return True
     step_key = claim.key.split("\n", 3)[-1] if claim.key.startswith(STEP_KEYS) else claim.key
-    return (run := run_of_job(claim.job)) is not None and _contains(step_key, f"{run}/")
+    return (run := run_of_job(job)) is not None and _contains(step_key, f"{run}/")
 
 
 def _contains(key: str, part: str) -> bool:

@@ -60,7 +60,7 @@ class AppCopy(NamedTuple):
     partitions: Sequence[Partition] = ()
     """The replicas that hold the machines, with their undelivered messages. `queue` and `journal` need them."""
     queue: Sequence[JobMachine] | None = None
-    journal: Machine | None = None
+    journal: Sequence[Machine] | None = None
     undelivered: Sequence[UndeliveredCommit] = ()
     """The commits that were in transit. The machines have their writes."""
     others: Sequence[Partition] = ()

@@ -4,6 +4,7 @@ Checked by: tests/app/test_restored_work.py
 """
 
 import os
+from functools import partial
 from typing import Final
 
 from ropewalk.app.callables.calls.rerouting import active_partitions
@@ -24,7 +25,9 @@ async def release_timers(node: Node) -> bool:
     if (journal := node.companions.get(f"{node.name}-workflows")) is not None:
         from ropewalk.coordination.workflows.messages import HoldTimeouts
 
-        await retry(lambda: journal.call(HoldTimeouts(is_held=False)), pause_s=_PAUSE_S, within_s=_PATIENCE_S)
+        requests = journal.requests_of(HoldTimeouts(is_held=False))
+        for partition in await retry(partial(active_partitions, journal), pause_s=_PAUSE_S, within_s=_PATIENCE_S):
+            await retry(partial(partition.submit, requests), pause_s=_PAUSE_S, within_s=_PATIENCE_S)
     call, replies = Call(RESUME_TIMERS, b"{}"), list[bytes]()
     # A split may add partitions meanwhile.
     while remaining := (await active_partitions(node))[len(replies) :]:

@@ -23,6 +23,7 @@ from ropewalk.app.database.rows.encodings import SecretUse
 from ropewalk.app.errors import Refuse
 from ropewalk.app.node.once_in.identities import identity_of
 from ropewalk.coordination.jobs.messages import RELEASE_BYTES, Declined, LeasedJob, Stamped
+from ropewalk.coordination.jobs.shard_marks import unmarked
 from ropewalk.core.sealed_values import SEALED_START
 
 
@@ -78,4 +79,4 @@ def _outdated_step(command: str, reason: str) -> Declined:
 def _options_of(code: Registry, leased: LeasedJob) -> Options:
     """Return the options under which the command of a schedule's or a step's job takes effect once."""
     use = SecretUse(SEALED_START in leased.arguments)
-    return Options(key=f"schedule\0{leased.id}", run=run_of(code.name, identity_of(leased), use))
+    return Options(key=f"schedule\0{unmarked(leased.id)}", run=run_of(code.name, identity_of(leased), use))

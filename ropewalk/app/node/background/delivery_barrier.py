@@ -35,9 +35,11 @@ async def wait_for_answers(node: ServiceHandle, journal: ServiceHandle) -> None:
     apps = [each for each in cast(Node, node).colocated.values() if is_app(each.service)]
     subscribers = [each for each in apps if source_count(cast(Registry, APP_CODE.of(each.service)))]
     wait_for_mail = partial(wait_for_messages, cast(Node, node), [journal])
+    # Partition 0 passes answers on to the journal's shards.
+    hops = 2 if len(journal.partitions) == 1 else 3
     if not subscribers:
         await _wait_for_links(apps)
-        await wait_for_mail(hops=2)
+        await wait_for_mail(hops=hops)
         return
     with _reporting_stall(journal):
         # To the wait for events, a partition that is down would look like a backlog.
@@ -45,7 +47,7 @@ async def wait_for_answers(node: ServiceHandle, journal: ServiceHandle) -> None:
         await _wait_for_links(apps)
     await wait_for_events(subscribers)
     with _reporting_stall(journal):
-        await wait_for_mail(hops=2)
+        await wait_for_mail(hops=hops)
 
 
 async def _wait_for_links(apps: Sequence[Node]) -> None:

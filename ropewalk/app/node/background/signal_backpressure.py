@@ -62,7 +62,8 @@ class SignalBackpressure:
         # A journal that is down must not stop the events that have nothing to do with it.
         with suppress(TimeoutError, RopewalkError):
             async with asyncio.timeout(_PATIENCE_S):
-                await wait_for_messages(self._node, self._journals, hops=2)
+                has_shards = any(len(each.partitions) > 1 for each in self._journals)
+                await wait_for_messages(self._node, self._journals, hops=3 if has_shards else 2)
             while await self._has_busy_reader():
                 await asyncio.sleep(_POLL_S)
 

@@ -12,6 +12,7 @@ from typing import Final
 import msgspec
 
 from ropewalk.coordination.jobs.messages import LeasedJob
+from ropewalk.coordination.jobs.shard_marks import unmarked
 from ropewalk.coordination.workflows.dispatch import is_child_id
 from ropewalk.coordination.workflows.flow import StepIdentity
 from ropewalk.coordination.workflows.messages import JOB_PREFIX
@@ -39,5 +40,5 @@ def stored_incarnation(identity: StepIdentity) -> int | None:
 
 def row_id(identity: StepIdentity, key: str, salt: bytes = b"") -> bytes:
     """Return the primary key of a use's row."""
-    parts = identity.run, stored_incarnation(identity), identity.step, identity.is_undo, key
+    parts = unmarked(identity.run), stored_incarnation(identity), identity.step, identity.is_undo, key
     return checksum(msgspec.msgpack.encode(parts), salt)

@@ -33,7 +33,7 @@ class StoredApp(NamedTuple):
     machines: Sequence[AppState]
     partitions: Sequence[Partition]
     queue: "Sequence[JobMachine] | None"
-    journal: Machine | None
+    journal: Sequence[Machine] | None
     others: Sequence[Partition]
     running_queue: Sequence[Partition] = ()
     """The partitions of the `queue`, if the jobs on their way between them have not been delivered."""

@@ -15,7 +15,7 @@ from ropewalk.app.state_machine.deploys.forwarded_calls import AppForwarding
 from ropewalk.app.state_machine.machine import AppMachine
 from ropewalk.core.codec import checksum
 from ropewalk.core.partition import Partition
-from ropewalk.core.partitioning import PartitionId, log_name
+from ropewalk.core.partitioning import PartitionId
 from ropewalk.core.pausable import Pausable, run_to_end
 from ropewalk.errors import NotAccepted, OutcomeUnknown, RopewalkError
 from ropewalk.net.resilience.outcomes import Unreachable
@@ -102,9 +102,10 @@ class AppDeployRules:
         own = [each for each in replicas.values() if _is_active_app(each) and each.machine.name == self._code.name]
         if not any(cast(AppMachine, each.machine).has_stored_jobs for each in own):
             return {}
-        from ropewalk.app.node.preflight.jobs import absent_queue_partitions
+        from ropewalk.app.node.preflight.jobs import absent_journal_partitions, absent_queue_partitions
 
-        return await absent_queue_partitions(self._code, own, replicas, engine)
+        queue = await absent_queue_partitions(self._code, own, replicas, engine)
+        return queue | await absent_journal_partitions(self._code, own, replicas, engine)
 
     def refusal(self, replicas: Mapping[str, Partition]) -> Pausable[str]:
         """Return why a fresh start on a node's running replicas would be refused, or an empty text."""
@@ -114,12 +115,12 @@ class AppDeployRules:
         if not own:
             return ""
         queue = [each for each in replicas.values() if each.machine.name == f"{code.name}-jobs"]
-        journal = replicas.get(log_name(f"{code.name}-workflows", 0))
+        journal = [each.machine for each in replicas.values() if each.machine.name == f"{code.name}-workflows"]
         stored = StoredApp(
             [cast(AppMachine, each.machine) for each in own],
             own,
             [cast("JobMachine", each.machine) for each in queue] or None,
-            None if journal is None else journal.machine,
+            journal or None,
             [each for each in apps if each not in own],
             queue,
         )

@@ -13,14 +13,13 @@ import logging
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from itertools import chain, islice
+from itertools import chain, islice, product
 from typing import Any, Final, cast
 
 import msgspec
 
 from ropewalk.app.callables.jobs import QueuedFunction
 from ropewalk.app.callables.registry import Registry
-from ropewalk.app.callables.workflows import journal_log
 from ropewalk.app.database.evolution import old_stamps
 from ropewalk.app.database.evolution.chain import Unconvertible
 from ropewalk.app.database.evolution.conversion import STEP, convert
@@ -40,6 +39,7 @@ from ropewalk.coordination.jobs.client import SUFFIX
 from ropewalk.coordination.jobs.machine import JobMachine
 from ropewalk.coordination.jobs.messages import Stamped
 from ropewalk.coordination.jobs.shards import start_in
+from ropewalk.coordination.workflows.client import SUFFIX as JOURNAL_SUFFIX
 from ropewalk.coordination.workflows.limits import RUNS_PAGE_MAX
 from ropewalk.coordination.workflows.messages import (
     Answer,
@@ -48,6 +48,7 @@ from ropewalk.coordination.workflows.messages import (
     JournalPage,
     Listed,
     ListRuns,
+    OpenShards,
     Operate,
     Start,
     StartWithOptions,
@@ -65,9 +66,9 @@ from ropewalk.coordination.workflows.state import (
     plain,
 )
 from ropewalk.core.codec import encode_message
-from ropewalk.core.machine import Batch, Machine, Message, Received
+from ropewalk.core.machine import Batch, Machine, Message, Received, Resharding
 from ropewalk.core.partition import Partition
-from ropewalk.core.partitioning import PartitionId, log_name
+from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import RopewalkError
 from ropewalk.runtime.partition.recovery import recover
 from ropewalk.storage.ports.engine import Engine
@@ -81,24 +82,26 @@ _JOURNALS_CHECKED_MAX: Final = 5_000
 
 async def affected_logs(
     code: Registry, partitions: Sequence[Partition], engine: Engine
-) -> tuple[list[JobMachine] | None, Machine | None]:
+) -> tuple[list[JobMachine] | None, list[Machine] | None]:
     """Return private copies of an app's queue and journal, each only if `job_problems` may find something in it."""
     name = partitions[0].machine.name
     try:
         queue = await recovered_queue(engine, name) if _suspects(code, partitions, "job") else None
-        journal = (
-            await recovered_journal(engine, name)
-            if _suspects(code, partitions, "workflow")
-            or _affects_journals(code, partitions)
-            or _has_dropped_versions(code, partitions)
-            or _newly_dropped(code, partitions)
-            else None
-        )
+        journal = await recovered_journal(engine, name) if _may_affect_runs(code, partitions) else None
     except RopewalkError as error:
         # If this lasts, the log's own recovery reports it.
         LOG.warning("%s can't check its waiting jobs against this code: %s", name, error)
         return None, None
     return queue, journal
+
+
+def _may_affect_runs(code: Registry, partitions: Sequence[Partition]) -> bool:
+    return bool(
+        _suspects(code, partitions, "workflow")
+        or _affects_journals(code, partitions)
+        or _has_dropped_versions(code, partitions)
+        or _newly_dropped(code, partitions)
+    )
 
 
 async def recovered_queue(engine: Engine, app_name: str) -> list[JobMachine]:
@@ -158,20 +161,40 @@ def _log_of(queue: Partition) -> str:
     return cast(JobMachine, queue.machine).place.log_name
 
 
-async def recovered_journal(engine: Engine, app_name: str) -> Machine:
-    """Return a private copy of the runs of an app's workflows."""
-    service = journal_service(app_name, {})
-    storage = await engine.open(service.name, 0)
-    machine = service.machine(storage.shelf, service.places[0])
-    await recover(Partition(machine), storage, service.places[0])
-    return machine
+async def recovered_journal(engine: Engine, app_name: str) -> list[Machine]:
+    """Return private copies of the partitions of an app's journal."""
+    return [each.machine for each in (await _journal_partitions(engine, app_name, {})).values()]
+
+
+async def absent_journal_partitions(
+    code: Registry, partitions: Sequence[Partition], replicas: Mapping[str, Partition], engine: Engine
+) -> dict[str, Partition]:
+    """Return private copies of the journal's partitions that are not among the replicas, if a run may not fit."""
+    if not _may_affect_runs(code, partitions):
+        return {}
+    journal = await _journal_partitions(engine, code.name, replicas)
+    return {log: each for log, each in journal.items() if log not in replicas}
+
+
+async def _journal_partitions(
+    engine: Engine, app_name: str, replicas: Mapping[str, Partition]
+) -> dict[str, Partition]:
+    """Return each partition's replica, or else a copy, by the name of its log."""
+    service, journal, logs = journal_service(app_name, {}, defers_timeouts=True), dict[str, Partition](), 1
+    while len(journal) < logs:
+        place = PartitionId(service.name, len(journal))
+        if (partition := replicas.get(place.log_name)) is None:
+            storage = await engine.open(service.name, place.partition)
+            await recover(partition := Partition(service.machine(storage.shelf, place)), storage, place)
+        journal[place.log_name], logs = partition, max(logs, cast(Resharding, partition.machine).topology.logs)
+    return journal
 
 
 def job_problems(
     code: Registry,
     partitions: Sequence[Partition],
     queue: Sequence[JobMachine] | None,
-    journal: Machine | None = None,
+    journal: Sequence[Machine] | None = None,
     *,
     senders: Sequence[Partition] = (),
     undelivered: Sequence[Partition] = (),
@@ -187,8 +210,7 @@ def job_problems(
     if queue is not None:
         sent = [
             each
-            for number in range(max(machine.topology.logs for machine in queue))
-            for each in _in_transit([*partitions, *senders], log_name(app_name + SUFFIX, number), messages.Command)
+            for each in _in_transit([*partitions, *senders], app_name + SUFFIX, messages.Command)
             if isinstance(each, messages.Enqueue)
         ]
         for partition in undelivered:
@@ -240,7 +262,7 @@ def _newly_dropped(code: Registry, partitions: Sequence[Partition]) -> set[str]:
     )
 
 
-def _undo_problems(dropped: Collection[str], journal: Machine) -> Iterator[str]:
+def _undo_problems(dropped: Collection[str], journal: Sequence[Machine]) -> Iterator[str]:
     """Yield a problem for each dropped workflow with a run whose steps nobody could undo afterwards."""
     runs = (run for run in unended_runs(journal, with_stuck=True) if run.workflow in dropped and not run.is_dropped)
     counts = Counter(run.workflow for run in runs if _has_open_undo(entries_of(journal, run.id)))
@@ -263,7 +285,7 @@ def _has_open_undo(journal: Iterable[Entry]) -> bool:
 
 
 def _starts_in_transit(senders: Sequence[Partition], app_name: str) -> list[Start]:
-    sent = _in_transit(senders, journal_log(app_name), Start | StartWithOptions | Answer | Operate)
+    sent = _in_transit(senders, app_name + JOURNAL_SUFFIX, Start | StartWithOptions | Answer | Operate | OpenShards)
     return [each for each in sent if isinstance(each, Start)]
 
 
@@ -272,7 +294,7 @@ def _has_dropped_versions(code: Registry, partitions: Sequence[Partition]) -> bo
     return any(each.oldest > 1 and f"workflow:{name}" in stored for name, each in code.workflows.items())
 
 
-def _version_problems(code: Registry, journal: Machine, starts: Iterable[Start]) -> Iterator[str]:
+def _version_problems(code: Registry, journal: Sequence[Machine], starts: Iterable[Start]) -> Iterator[str]:
     """Yield a problem for each version below a workflow's `oldest` that has unfinished runs."""
     counts = Counter((run.workflow, run.version) for run in unended_runs(journal, with_stuck=True))
     counts += Counter((each.workflow, each.terms.version if each.terms else 1) for each in starts)
@@ -309,7 +331,7 @@ def _affects_journals(code: Registry, partitions: Sequence[Partition]) -> bool:
 
 
 def _journal_problems(
-    code: Registry, changed: Mapping[str, TableSchema], journal: Machine, deploy: Deploy
+    code: Registry, changed: Mapping[str, TableSchema], journal: Sequence[Machine], deploy: Deploy
 ) -> Iterator[str]:
     # Only a value without a stamp can be misread later, and only after a table's own migration.
     runs_max = None if changed else _JOURNALS_CHECKED_MAX
@@ -410,29 +432,30 @@ def _is_compatible(stored: str, signature: str | None) -> bool:
     )
 
 
-def _in_transit(partitions: Sequence[Partition], receiver: str, kinds: Any) -> Iterator[object]:
+def _in_transit(partitions: Sequence[Partition], service: str, kinds: Any) -> Iterator[object]:
     for each in partitions:
         for to in each.mailbox.receivers():
             for letter in each.mailbox.letters(to, after=0, count_max=2**31, bytes_max=2**63)[1]:
-                if (message := relayed(letter.command) or Message(to, letter.command)).to == receiver:
+                if (message := relayed(letter.command) or Message(to, letter.command)).to.startswith(f"{service}/"):
                     yield msgspec.msgpack.decode(message.command, type=kinds)
 
 
-def _blocking_runs(journal: Machine, changed_tables: Iterable[str], code: Registry) -> Iterator[Listed]:
+def _blocking_runs(journal: Sequence[Machine], changed_tables: Iterable[str], code: Registry) -> Iterator[Listed]:
     # A stuck run blocks no deploy, unless its rows could miss an upgrade and be misread when it is retried.
     return unended_runs(journal, with_stuck=any(code.tables[name].upgrade_name for name in changed_tables))
 
 
-def unended_runs(journal: Machine, *, with_stuck: bool) -> Iterator[Listed]:
+def unended_runs(journal: Sequence[Machine], *, with_stuck: bool) -> Iterator[Listed]:
     """Yield the runs of a journal that have not ended."""
-    for state in State.RUNNING, State.PAUSED, State.COMPENSATING, *[State.STUCK] * with_stuck:
+    states = State.RUNNING, State.PAUSED, State.COMPENSATING, *[State.STUCK] * with_stuck
+    for state, partition in product(states, journal):
         after = ""
-        while page := _ask(journal, ListRuns(state, after, RUNS_PAGE_MAX), list[Listed]):
+        while page := _ask([partition], ListRuns(state, after, RUNS_PAGE_MAX), list[Listed]):
             yield from page
             after = page[-1].id
 
 
-def entries_of(journal: Machine, id_: str, *, with_backlog: bool = False) -> list[Entry]:
+def entries_of(journal: Sequence[Machine], id_: str, *, with_backlog: bool = False) -> list[Entry]:
     """Return the entries of a run, oldest first. The signals of its backlog precede them."""
     pages = [_ask(journal, GetJournal(id_, with_backlog=with_backlog), JournalPage)]
     while pages[-1].next:
@@ -440,8 +463,10 @@ def entries_of(journal: Machine, id_: str, *, with_backlog: bool = False) -> lis
     return [each for page in pages for each in page.entries][::-1]
 
 
-def _ask(journal: Machine, query: msgspec.Struct, kind: Any) -> Any:
-    return msgspec.msgpack.decode(journal.read(encode_message(query)), type=kind)
+def _ask(journal: Sequence[Machine], query: msgspec.Struct, kind: Any) -> Any:
+    """Return the answer of the first partition that has one."""
+    answers = (msgspec.msgpack.decode(each.read(encode_message(query)), type=kind | None) for each in journal)
+    return next(each for each in answers if each is not None)
 
 
 def _first_misfit(function: QueuedFunction[Any, Any], runs: Iterator[Stamped], deploy: Deploy) -> str:

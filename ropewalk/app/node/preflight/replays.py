@@ -4,7 +4,7 @@ Checked by: tests/app/test_preflight.py
 """
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import copy_context
 from functools import partial
@@ -19,7 +19,9 @@ from ropewalk.coordination.workflows.misfits import misfit_of, replay_warnings
 from ropewalk.core.machine import Machine
 
 
-def replay_findings(code: Registry, journal: Machine, schema: Schema, *, with_samples: bool = False) -> Iterator[str]:
+def replay_findings(
+    code: Registry, journal: Sequence[Machine], schema: Schema, *, with_samples: bool = False
+) -> Iterator[str]:
     """Name the unfinished runs that would get stuck, grouped by their reason, and then yield the warnings."""
     workflows, changed, varying = definitions_of(code), Counter[str](), Counter[str]()
     newer = tuple(each for each in schema.releases if code.is_newer(each, schema))

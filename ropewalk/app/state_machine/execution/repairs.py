@@ -33,6 +33,7 @@ from ropewalk.app.database.transactions.inbox import INBOX, dispatch
 from ropewalk.app.database.transactions.link_gate import SET_GATE, set_gate
 from ropewalk.app.database.transactions.references import cascade
 from ropewalk.app.database.transactions.registered_readers import REGISTER_READER, register_reader
+from ropewalk.app.database.transactions.run_shards import USE_RUN_SHARD, use_run_shard
 from ropewalk.app.database.transactions.step_replies import SWEEP_REPLIES, sweep_replies
 from ropewalk.app.database.transactions.timer_hold import RESUME_TIMERS, resume_timers
 from ropewalk.app.database.transactions.transaction import Transaction, refuse_moving
@@ -211,6 +212,7 @@ BUILT_IN: Final = {
     REGISTER_READER: BuiltInCommand(register_reader, "the registration of a reader"),
     RESUME_TIMERS: BuiltInCommand(resume_timers, "the resumption of timers"),
     SWEEP_REPLIES: BuiltInCommand(sweep_replies, "the sweep of replies"),
+    USE_RUN_SHARD: BuiltInCommand(use_run_shard, "the opening of a shard"),
     SET_GATE: BuiltInCommand(set_gate, "the link"),
     MOVE_EVENT_GATE: BuiltInCommand(move_event_gate, "a subscription"),
     BEGIN_SPLIT: BuiltInCommand(begin_split, "a split"),

@@ -43,6 +43,7 @@ from ropewalk.app.database.transactions.event_gate import MOVE_EVENT_GATE
 from ropewalk.app.database.transactions.expiry import EXPIRE
 from ropewalk.app.database.transactions.history import change_of, history_too_large
 from ropewalk.app.database.transactions.link_gate import SET_GATE
+from ropewalk.app.database.transactions.run_shards import USE_RUN_SHARD
 from ropewalk.app.database.transactions.step_replies import SWEEP_REPLIES
 from ropewalk.app.database.transactions.timer_hold import RESUME_TIMERS
 from ropewalk.app.database.transactions.transaction import Deferred, Transaction
@@ -104,7 +105,7 @@ _LOOKUPS_PER_STAND_IN: Final = 256
 _LOCK_BYTES: Final = 64
 
 _LOCAL_COMMANDS: Final = frozenset(
-    {ERASE_DELETED, BEGIN_SPLIT, CANCEL_SPLIT, RESUME_TIMERS, SET_GATE, MOVE_EVENT_GATE, SWEEP_REPLIES}
+    {ERASE_DELETED, BEGIN_SPLIT, CANCEL_SPLIT, RESUME_TIMERS, SET_GATE, MOVE_EVENT_GATE, SWEEP_REPLIES, USE_RUN_SHARD}
 )
 """The built-in commands that use only the partition which gets them."""
 

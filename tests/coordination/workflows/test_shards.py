@@ -1,0 +1,165 @@
+"""The rules of a journal's shards, in generated histories whose messages take any time.
+
+Never write `stored/shards.msgpack` again: it is `sample()` as the release that introduced shards gave it.
+"""
+
+from collections import Counter, defaultdict, deque
+from pathlib import Path
+from random import Random
+
+import pytest
+from msgspec.msgpack import decode, encode
+
+from ropewalk.coordination.jobs import messages as jobs
+from ropewalk.coordination.jobs.shard_marks import marked, shard_of, unmarked
+from ropewalk.coordination.workflows import messages as m
+from ropewalk.coordination.workflows.dispatch import child_id, is_child_id
+from ropewalk.coordination.workflows.limits import RUN_ID_CHARS_MAX, SHARDS_MAX
+from ropewalk.coordination.workflows.service import journal_service
+from ropewalk.coordination.workflows.shards import NO_HOLDER
+from ropewalk.coordination.workflows.state import Holder, RunTerms, What
+from ropewalk.core.codec import decode_value, encode_value
+from ropewalk.core.machine import NO_ID, Batch, Received, Request
+from ropewalk.core.partitioning import PartitionId
+from ropewalk.storage.local.memory import MemorySegmentStore
+
+SHARDS = 2
+
+
+def new_machine(number):
+    service = journal_service("shop", {}, defers_timeouts=True)
+    return service.machine(MemorySegmentStore(), PartitionId(service.name, number))
+
+
+class Journal:
+    """A journal's partitions, the `mail` between each pair of logs, and the `activations` that have got out."""
+
+    def __init__(self):
+        self.machines = [new_machine(number) for number in range(SHARDS + 1)]
+        self.mail, self.records, self.activations = defaultdict(deque), [], []
+        self.offers, self.signals = defaultdict(list), {}
+        self.submit(0, m.OpenShards(SHARDS))
+
+    def apply(self, number, requests=(), messages=()):
+        machine, position = self.machines[number], len(self.records) + 1
+        batch = Batch(position, position * 10**6, requests, messages, machine.version, machine.settings)
+        self.records.append((number, batch))
+        outcome = machine.apply(batch)
+        machine.check()
+        assert not outcome.failures
+        self.offers[number] += [decode(each.data) for each in outcome.events if each.kind == "workflow_offer"]
+        for each in outcome.sent:
+            if each.to != "shop-jobs/0":
+                self.mail[f"shop-workflows/{number}", int(each.to.partition("/")[2])].append(each.command)
+            elif isinstance(job := decode_value(each.command, jobs.Command), jobs.Enqueue):
+                self.activations.append(job)
+        return outcome
+
+    def submit(self, number, command):
+        return decode_value(self.apply(number, [Request(NO_ID, encode_value(command))]).replies[0], m.Reply)
+
+    def read(self, number, query, kind):
+        return decode_value(self.machines[number].read(encode_value(query)), kind)
+
+    def enqueue(self, draw):
+        shard = draw.randint(1, SHARDS)
+        id_, terms = marked(f"order:{draw.randbytes(16).hex()}", shard), RunTerms(queued=("paid",))
+        start = m.StartWithOptions(
+            id_, "order", {}, priority=draw.choice([0, 0, 1]), issued=jobs.Issued(), terms=terms
+        )
+        self.mail[f"shop/{shard - 1}", shard] += [encode_value(start)] * draw.choice([1, 1, 2])
+        self.signals[id_] = []
+
+    def signal(self, draw):
+        if ids := [each for each in self.signals if not is_child_id(each)]:
+            self.signals[id_ := draw.choice(ids)].append(value := draw.randrange(10**6))
+            answer = m.Answer(id_, "paid", value, keyed_id=f"order:{id_}", issued=jobs.Issued("shop", 1))
+            self.mail["shop/0", 0].append(encode_value(answer))
+
+    def deliver(self, draw):
+        if links := [link for link, letters in self.mail.items() if letters]:
+            sender, number = link = draw.choice(links)
+            self.apply(number, messages=[Received(sender, self.mail[link].popleft())])
+
+    def grant(self, draw):
+        """Take some offers, also ones that have been taken before."""
+        ids = self.offers[shard := draw.randint(1, SHARDS)]
+        queues = draw.choice([[], ["workflow/order"], ["workflow/order", "workflow/part"]])
+        holder = Holder("", "worker", len(self.records))
+        self.activations += self.submit(shard, m.Grant(ids[-4:], holder, queues, draw.randrange(4))).jobs
+
+    def start_child(self, draw):
+        if self.activations:
+            own = m.decode_activation(draw.choice(self.activations).arguments)
+            note = m.Note(
+                own.run, 1, What.CHILD_STARTED, "part", b"\xc0", began_ns=own.began_ns, attempt=1, child="part"
+            )
+            self.submit(shard_of(own.run), note)
+            self.signals[child_id(own.run, own.began_ns, "part")] = []
+
+
+def checked_history(seed, steps=150):
+    j, draw = Journal(), Random(seed)
+    for _ in range(steps):
+        draw.choice([j.enqueue, j.signal, j.signal, j.grant, j.start_child, *[j.deliver] * 5])(draw)
+    while any(j.mail.values()):
+        j.deliver(draw)
+    for shard in range(1, SHARDS + 1):
+        left = [each.id for each in j.read(shard, m.ListDirect(), list[m.Reclaim]) if each.holder == NO_HOLDER]
+        assert not j.submit(shard, m.Grant(left, NO_HOLDER, [], 0)).jobs
+    assert Counter(m.run_of_job(each.id) for each in j.activations) == Counter([*j.signals])
+    assert all(each.reply_to == f"shop-workflows/{shard_of(each.id)}" for each in j.activations)
+    assert j.read(0, m.ListRuns(), list[m.Listed]) == []
+    for id_, values in j.signals.items():
+        journal = j.read(shard_of(id_), m.GetRun(id_), m.View).journal
+        assert [each.value for each in journal if each.what is What.SIGNALLED] == values
+    return j
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_each_run_is_activated_once_in_its_shard_and_gets_its_signals_in_order(seed):
+    checked_history(seed)
+
+
+def test_a_run_with_a_priority_is_never_offered():
+    j, id_ = Journal(), marked(f"order:{'0' * 32}", 1)
+    j.apply(1, messages=[Received("shop/0", encode_value(m.StartWithOptions(id_, "order", priority=-1)))])
+    assert (j.offers[1], [each.priority for each in j.activations]) == ([], [-1])
+
+
+def test_shards_are_never_closed_and_a_snapshot_has_their_number():
+    j, restarted = Journal(), new_machine(0)
+    assert j.submit(0, m.OpenShards(1)) == SHARDS
+    assert j.submit(0, m.OpenShards(10**9)) == SHARDS_MAX
+    j.mail.clear()
+    restarted.load(j.machines[0].save().parts)
+    assert restarted.topology.logs == SHARDS_MAX + 1
+
+
+@pytest.mark.parametrize("name", ["a", "a" * 64])
+def test_a_childs_id_is_the_same_in_any_shard_but_for_the_mark(name):
+    ids = plain, in_shard = f"{name}:{'0' * 32}", marked(f"{name}:{'0' * 32}", SHARDS_MAX)
+    for _ in range(3):
+        plain, in_shard = ids = [child_id(each, 7, "part") for each in ids]
+        assert (unmarked(in_shard), shard_of(in_shard)) == (plain, SHARDS_MAX)
+        assert len(in_shard) <= RUN_ID_CHARS_MAX
+
+
+@pytest.mark.parametrize("id_", [f"order:pay~=3:{'0' * 32}", f"order~%3D3:{'0' * 32}", "order~=3:7", "order"])
+def test_no_key_or_caller_makes_a_mark(id_):
+    assert (shard_of(id_), unmarked(id_)) == (0, id_)
+
+
+def sample() -> bytes:
+    """Return `stored/shards.msgpack`."""
+    j = checked_history(1, steps=60)
+    return encode((j.records, [each.digest() for each in j.machines]))
+
+
+def test_the_stored_sample_gives_the_same_state():
+    stored = (Path(__file__).parent / "stored/shards.msgpack").read_bytes()
+    records, digests = decode(stored, type=tuple[list[tuple[int, Batch]], list[bytes]])
+    machines = [new_machine(number) for number in range(SHARDS + 1)]
+    for number, batch in records:
+        machines[number].apply(batch)
+    assert [each.digest() for each in machines] == digests
