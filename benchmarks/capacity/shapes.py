@@ -107,7 +107,9 @@ class Deployment:
     def leaders_of(self, suffix: str) -> int:
         """Return how many processes lead a partition of one of the app's companions."""
         members = msgspec.convert(self.servers[0].get("/cluster")["members"], list[Member])
-        return sum(any(log.startswith(f"{players.app.name}{suffix}/") for log in each.leading) for each in members)
+        prefix = f"{players.app.name}{suffix}/"
+        # The workers of a node are one member, and take its partitions in turn.
+        return sum(min(each.workers, sum(log.startswith(prefix) for log in each.leading)) for each in members)
 
     def check(self) -> None:
         """Raise AssertionError unless the scores show that each answered command took effect once."""

@@ -15,6 +15,7 @@ from ropewalk.coordination.jobs.client import submit
 from ropewalk.coordination.jobs.machine import JobMachine
 from ropewalk.coordination.jobs.messages import AddShards
 from ropewalk.coordination.jobs.worker import JobKind, Worker, running_jobs
+from ropewalk.core.release_skew import PREVIOUS_RELEASE
 from ropewalk.errors import NotAccepted, OutcomeUnknown
 from ropewalk.host.tasks import open_tasks
 from ropewalk.runtime.node.node import Node
@@ -48,9 +49,10 @@ async def open_shards_when_busy(node: Node, queues: Node, sender: ShardSender) -
         if not 0 < sender.rate_min() * _RATE_S <= machine.plain_starts - before:
             continue
         with suppress(NotAccepted, OutcomeUnknown):
-            count = min(len(node.partitions), len(await node.cluster.members()))
+            members = await node.cluster.living_members()
+            count = min(len(node.partitions), len(members))
             # A process of the previous release could read no shard, even if it has no replica of partition 0.
-            if count > max(1, len(machine.shards)) and not node.cluster.has_previous_release:
+            if count > max(1, len(machine.shards)) and all(each.release != PREVIOUS_RELEASE for each in members):
                 await submit(node, AddShards(count))
         await asyncio.sleep(_MEMBERS_S)
 
