@@ -50,7 +50,7 @@ async def _settling_s(setting: Setting, tree: Path) -> tuple[float, float]:
             for command in ("job", "workflow") * 3:
                 await cluster.post(f"/commands/{command}", {"name": "ada"})
             logs = {each.log for member in await cluster.settled() for each in member.partitions}
-            if f"{players.app.name}-jobs/{_NODES}" in logs:
+            if all(f"{players.app.name}-{each}/{_NODES}" in logs for each in ("jobs", "workflows")):
                 break
             await asyncio.sleep(1)
         await cluster.balanced()
