@@ -17,7 +17,7 @@ Promise:    a command's time is not before that of a command that it follows by 
 Checked by: tests/app/state_machine/spanning_commands/test_time.py
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
 from msgspec.structs import replace
@@ -52,6 +52,10 @@ class CommitClock:
         self._after_events_ns, self._run_numbers = time_ns + tick_ns, run_numbers
         self._used_ns: dict[int, int] = {}
         """The latest time of a commit under each of this home's locks."""
+        self._quiet_reads: list[bytes] = []
+        self._quiet_writes: list[bytes] = []
+        self._quiet_ns = time_ns
+        """The time of the commits whose keys are in these two lists, and not yet in the cache."""
 
     # Mail.
 
@@ -76,6 +80,7 @@ class CommitClock:
 
     def end_record(self, outgoing: Mapping[int, list[LockMessage]], time_ns: int, *, has_events: bool) -> None:
         """Add the times to a record's messages."""
+        self._note_quiet_keys()
         cache = self._cache
         if has_events:
             self._after_events_ns = time_ns + self._tick_ns
@@ -114,6 +119,7 @@ class CommitClock:
         """Return the time for a locked and valid run's successor, or None if no later commit conflicts with it."""
         if not view.uses_time or run.time_ns >= time_ns:
             return None
+        self._note_quiet_keys()
         cache = self._cache
         after_ns = max(
             cache.latest(Mode.SHARED, [*view.local_reads, *(key for _, key in view.remote_reads)]),
@@ -127,6 +133,23 @@ class CommitClock:
         took_ns = time_ns - run.time_ns
         command.lead_ns = 0 if command.lead_ns is None else min(2 * (command.lead_ns + took_ns), _LEAD_MAX_NS)
         return time_ns + command.lead_ns
+
+    def note_quiet_commit(self, reads: Iterable[bytes], writes: Iterable[bytes], time_ns: int) -> None:
+        """Do as `note_commit` does for a run that has used only single keys. The cache gets a record's together.
+
+        Raising its floor instead would make every command that waits for a lock, and reads the time, run again.
+        """
+        if time_ns != self._quiet_ns:
+            self._note_quiet_keys()
+            self._quiet_ns = time_ns
+        self._quiet_reads += reads
+        self._quiet_writes += writes
+
+    def _note_quiet_keys(self) -> None:
+        if self._quiet_reads or self._quiet_writes:
+            self._cache.note(Mode.SHARED, self._quiet_reads, self._quiet_ns)
+            self._cache.note(Mode.EXCLUSIVE, self._quiet_writes, self._quiet_ns)
+            self._quiet_reads, self._quiet_writes = [], []
 
     def note_commit(self, view: SpeculativeView, run: Transaction, command: WaitingCommand | None = None) -> None:
         """Note a run's keys, also those of other partitions: the home's next command may share their locks."""

@@ -175,6 +175,12 @@ class LockCoordinator:
 
     # One command.
 
+    @property
+    def is_quiet(self) -> bool:
+        """True if no key or range of this partition is locked."""
+        granted = self.participant.table.granted
+        return not (granted.by_key or granted.ranges.by_length)
+
     def is_unhindered(self, view: SpeculativeView, writes: Mapping[bytes, bytes]) -> bool:
         """Return True if a run has used only this partition, and no locked key."""
         replicated, granted = self.placement.replicated, self.participant.table.granted

@@ -7,6 +7,8 @@
                     ▲   │ locks are missing
                     └───┘ wait for a later record
 
+While no key of the partition is locked, a command that stays in it takes a shorter, *quiet* path to its commit.
+
 Keeping the result lets a command end even if each run draws another `uuid4()`. `commit_clock` decides whether its
 time can be kept too.
 
@@ -142,6 +144,8 @@ class LockingRunner:
     congested: Sequence[str] = ()
 
     _ids_kept_s = REQUEST_IDS_KEPT_S
+    _spare_view: SpeculativeView | None = None
+    """A view of the present record that is as good as new."""
 
     def __init__(
         self,
@@ -165,6 +169,7 @@ class LockingRunner:
     def begin_record(self, record: AppEvaluation) -> None:
         """Work on this record, under its present tables."""
         self._record, self._placement = record, self._placement_of(record.tables)
+        self._spare_view = None
         self._local.begin_record(record)
         self._coordinator.begin_record(
             record.store, self._placement, position=record.follows + 1, time_ns=record.time_ns
@@ -311,7 +316,12 @@ class LockingRunner:
         if command is None:
             if call.name in _LOCAL_COMMANDS:
                 return self._local.run(call, cause, caller)
-            attempt = self._attempt(call, caller, None, task)
+            if task or not coordinator.is_quiet or call.name not in self._record.code.commands:
+                attempt = self._attempt(call, caller, None, task)
+            elif isinstance(outcome := self._run_quietly(call, cause, caller, request_id), bytes):
+                return outcome
+            else:
+                attempt = outcome
             if coordinator.is_unhindered(attempt.view, attempt.transaction.store.writes) and (
                 request_id == NO_ID or not self._rules.other_homes(call)
             ):
@@ -333,6 +343,56 @@ class LockingRunner:
             coordinator.end(command)
             raise
         raise self._must_wait(command, held)
+
+    def _run_quietly(self, call: Call, cause: int, caller: Caller | None, request_id: bytes) -> bytes | _Attempt:
+        """Run a request's command while no key is locked. Commit it if it has used only single local keys.
+
+        Otherwise return its attempt, as `_attempt` does.
+        """
+        record, view = self._record, self._spare_view or self._new_view()
+        self._spare_view, view.call = None, call
+        store, time_ns = CommandOverlay(view), record.time_ns
+        run_id = self._clock.run_id(time_ns)
+        transaction = Transaction(store, record.tables, record.place, time_ns, "", run_id, caller, view)
+        try:
+            result, size = self._execute(record, transaction, call, False)
+            if view.failure is not None:
+                raise view.failure
+        except STOPPING:
+            raise
+        except BaseException as error:  # noqa: BLE001 - it counts only if the run's reads are valid
+            self._roll_back(failed := _Attempt(view, transaction, None), error)
+            return failed
+        if view.uses_time:
+            record.time_ns = self._clock.after(view, transaction, record.time_ns)
+        replicated = self._placement.replicated
+        if (
+            view.spans
+            or view.scans
+            or view.added
+            or record.with_history
+            or (replicated and any(key.startswith(replicated) for key in store.writes))
+            or (request_id != NO_ID and self._rules.other_homes(call))
+        ):
+            return _Attempt(view, transaction, None, result, size=size)
+        self._coordinator.contention[call.name, "", "calls"] += 1
+        self._clock.note_quiet_commit(view.local_reads, store.writes, time_ns)
+        record.keep(transaction, call.name, cause, size)
+        if not (view.uses_time or view.owners or view.alive_until or view.remote_reads):
+            view.local_reads.clear()
+            self._spare_view = view
+        return result
+
+    def _new_view(self) -> SpeculativeView:
+        coordinator = self._coordinator
+        return SpeculativeView(
+            self._placement,
+            self._record.store,
+            leases=coordinator.leases,
+            replicas=coordinator.replicas,
+            ids_kept_s=self._ids_kept_s,
+            guessed_pages=coordinator.guessed_pages,
+        )
 
     def _may_predict(self) -> bool:
         """Return False if only a run can tell whether a call is to be refused, or is to queue."""
@@ -450,13 +510,7 @@ class LockingRunner:
     ) -> _Attempt:
         """Run a command without changing the record, by default at the record's time."""
         record, coordinator = self._record, self._coordinator
-        view = SpeculativeView(
-            self._placement,
-            record.store,
-            leases=coordinator.leases,
-            replicas=coordinator.replicas,
-            ids_kept_s=self._ids_kept_s,
-        )
+        view = self._new_view()
         if command is not None:
             view.holder, view.stand_ins = command.holder, _STAND_INS * (command.runs % 3 == 2)
             if (convoy := coordinator.convoys.by_command.get(command)) is not None:
@@ -471,7 +525,6 @@ class LockingRunner:
                 view.guesses = prefetcher.guesses
         # A step of an expiry or a cascade bounds its own work, and nobody could divide it further.
         view.has_limits = call.name not in (EXPIRE, CASCADE)
-        view.guessed_pages = coordinator.guessed_pages
         transaction = (_StandInTransaction if view.stand_ins else Transaction)(
             CommandOverlay(view), record.tables, record.place, time_ns or record.time_ns, "", b"", caller, view
         )

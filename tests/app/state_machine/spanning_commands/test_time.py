@@ -48,6 +48,16 @@ def write(home: str, keys: list[str], random_keys: int = 0) -> float:
     return app.now().timestamp()
 
 
+RUNS = []
+
+
+@command
+def write_counted(home: str, key: str) -> float:
+    RUNS.append(key)
+    notes.add(Note(key))
+    return app.now().timestamp()
+
+
 @command
 def read(home: str, key: str, way: str) -> tuple[float, int]:
     ways = {"key": lambda: int(key in notes), "range": by_id.find(key).count, "len": notes.__len__}
@@ -164,6 +174,19 @@ def test_a_command_that_waits_is_not_earlier_than_a_reader_that_passes_it_in_its
             read_s, found = await read.call(A[0], A[1], "key")
             assert not found
             assert read_s <= await waiting
+
+    tell(story)
+
+
+@pytest.mark.parametrize(("key", "runs"), [(B[2], 1), (B[1], 2)], ids=["other key", "same key"])
+def test_a_quiet_commit_makes_a_waiting_command_run_again_only_if_they_conflict(tell, key, runs):
+    async def story(delays_s, _):
+        delays_s[1], RUNS[:] = 0.1, []
+        async with asyncio.TaskGroup() as tasks:
+            waiting = tasks.create_task(write_counted.call(A[0], B[1]))
+            await seconds_pass(0.05)
+            read_s, _ = await read.call(B[0], key, "key")
+            assert (len(RUNS), read_s <= await waiting, len(RUNS)) == (1, runs == 2, runs)
 
     tell(story)
 
