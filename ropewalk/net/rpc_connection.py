@@ -211,7 +211,10 @@ def begin_answer(
         LOG.exception("Could not answer a question to %s", name)
         return
     if isinstance(response, asyncio.Future):
-        response.add_done_callback(lambda done: respond(done.result()))
+        if response.done():
+            respond(response.result())
+        else:
+            response.add_done_callback(lambda done: respond(done.result()))
         return
     task = start_task(_respond_later(name, response, respond))
     if asyncio.iscoroutine(response):

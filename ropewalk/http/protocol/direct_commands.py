@@ -1,6 +1,7 @@
 """The direct path of single commands: from the HTTP parser to the partitions and back, in batches and without ASGI.
 
     the requests of one loop turn ──► a batch for each service and terms ──► `Dispatch` ──► responses
+                                   ├─ an app's calls for other processes' partitions: `unparsed_requests`
                                    └─ anything unusual or invalid: the application handles the request
 
 An ASGI request costs a task, a dozen coroutines and several objects, which together take longer than a simple command
@@ -18,10 +19,11 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Coroutine, Sequence
 from contextvars import copy_context
-from typing import Any, Final
+from typing import Any, Final, Self
 
 import msgspec
 
+from ropewalk.core.logged_callers import attributed
 from ropewalk.core.machine import NO_ID, AttributedRequest, Request
 from ropewalk.host.linger import Linger
 from ropewalk.http.protocol.direct_queries import query_batches
@@ -30,6 +32,7 @@ from ropewalk.http.protocol.direct_requests import (
     STAMP_HEADER,
     TERM_HEADERS,
     UNUSUAL_HEADERS,
+    BatchOwner,
     CommandHandler,
     DirectBatch,
     DirectRequest,
@@ -40,8 +43,10 @@ from ropewalk.http.protocol.direct_requests import (
     response_template,
     terms_of,
 )
+from ropewalk.http.protocol.unparsed_requests import AddUnparsed, UnparsedRequests, take_back, unparsed_requests
 from ropewalk.http.requests import request_id_for
 from ropewalk.runtime.calls.dispatch import Dispatch, Outcomes
+from ropewalk.runtime.calls.unparsed_dispatch import ParsedOnDemand, UnparsedDispatch
 from ropewalk.runtime.service.handles import PartitionHandle
 from ropewalk.runtime.service.operations import IDEMPOTENCY_KEY
 
@@ -60,8 +65,11 @@ _KEY: Final = IDEMPOTENCY_KEY.lower().encode()
 _RPC_REQUESTS: Final = 16
 """Gathering ends at this many requests for each remote leader. An RPC then costs a small part of its commands."""
 
-_GATHERED_SHARE: Final = 0.5
+_GATHERED_SHARE: Final = 0.6
 """Gathering also ends at this share of the callers, so that the others keep the leaders busy."""
+
+_CROWD_DECAY: Final = 0.95
+"""The factor by which the peak of the callers falls with each submission. Some are always between two requests."""
 
 _LINGERS: Final = 3
 """The longest wait, in multiples of a record's. The requests are divided among several leaders."""
@@ -71,6 +79,9 @@ _LONE_READS: Final = 8
 _CROWD: Final = 16
 _UNTRACED_REQUESTS: Final = 1_000
 """With a crowd of callers, so many requests pass between samples. A traced one leaves its batch, and costs twenty."""
+
+_Shared = tuple["_CommandBatch", Sequence[PartitionHandle], Callable[[Any], int] | None, AddUnparsed | None]
+"""The batch, partitions, router and unparsed way that the commands of one route and terms share."""
 
 
 class DirectCommands:
@@ -84,16 +95,18 @@ class DirectCommands:
         self._next_turn: asyncio.Handle | None = None
         self._last_reader = self._lone_reads = 0
         """The id of the last connection that has received data, and how often it has done so in a row."""
-        self.unanswered = 0
+        self.unanswered = self._last_size = 0
         self.callers = self._remote_leaders = 0
         """The recent peaks of the requests in progress, and of the remote leaders that one submission reached."""
-        self._enough = 0.0
+        self._enough = self._crowd = 0.0
         self._untraced = _UNTRACED_REQUESTS
 
     def add(self, request: DirectRequest) -> None:
         """Submit a complete request together with the others of this turn, or under load of the next few."""
         if not self._arrived:
-            if self._remote_leaders and self.unanswered and (wait_s := self._linger.seconds(self.callers)):
+            # After a large submission to many leaders, all may have answered before the first caller is back.
+            expects_more = self.unanswered or (self._remote_leaders > 1 and self._last_size > 1)
+            if self._remote_leaders and expects_more and (wait_s := self._linger.seconds(int(self._crowd))):
                 self._timer = self._loop.call_later(wait_s * _LINGERS, self._submit, context=self._context)
             else:
                 self._next_turn = self._loop.call_soon(self._submit, context=self._context)
@@ -115,13 +128,14 @@ class DirectCommands:
         self._next_turn = None
         arrived, self._arrived, self._timer = self._arrived, [], None
         self._untraced += len(arrived)
+        self._last_size = len(arrived)
         # If one record has answered all callers, the first to return are still a part of the crowd.
         callers = max(self.callers, self.unanswered + len(arrived))
         may_trace = callers < _CROWD or self._untraced >= _UNTRACED_REQUESTS
         if may_trace and (samples := arrived[-1].route.samples) is not None and samples.is_due:
             traced, self._untraced = arrived.pop(), 0
             traced.responder.decline(traced)
-        known: dict[object, tuple[_CommandBatch, Sequence[PartitionHandle], Callable[[Any], int] | None]] = {}
+        known: dict[object, _Shared] = {}
         batches: dict[object, _CommandBatch] = {}
         queries = []
         for each in arrived:
@@ -135,12 +149,16 @@ class DirectCommands:
             stated = tuple(map(headers.get, TERM_HEADERS))
             try:
                 if (shared := known.get((route, stated))) is None:
-                    batch = batches.setdefault(
-                        (route.node, stated), _CommandBatch(self, terms_of(each), defaultdict(list))
-                    )
-                    shared = known[route, stated] = batch, route.node.partitions, handler.router(route.node)
-                batch, partitions, home_of = shared
+                    node, terms = route.node, terms_of(each)
+                    if (batch := batches.get((node, stated))) is None:
+                        batch = batches[node, stated] = _CommandBatch(self, terms, defaultdict(list))
+                        batch.unparsed = unparsed_requests(node, terms)
+                    add_unparsed = None if batch.unparsed is None else batch.unparsed.adder_for(route)
+                    shared = known[route, stated] = batch, node.partitions, handler.router(node), add_unparsed
+                batch, partitions, home_of, add_unparsed = shared
                 request_id = request_id_for(headers[_KEY], batch.terms.caller) if _KEY in headers else NO_ID
+                if add_unparsed is not None and add_unparsed(each, each.body or handler.empty_body, request_id):
+                    continue
                 if STAMP_HEADER in headers and handler.parse_stamped is not None:
                     command = handler.parse_stamped(each.body or handler.empty_body, headers[STAMP_HEADER].decode())
                 else:
@@ -156,16 +174,22 @@ class DirectCommands:
             else:
                 batch.requests.append(AttributedRequest(request_id, encoded, caller))
         remote_leaders = 0
+        for batch in batches.values():
+            if batch.unparsed is not None and batch.unparsed.received:
+                remote_leaders += _UnparsedBatch.of(self, batch.unparsed).submit()
         for ready in (*batches.values(), *(query_batches(self, queries) if queries else ())):
             if ready.received:
                 remote_leaders += ready.submit()
         self.callers = max(self.unanswered, self.callers * 3 // 4)
         self._remote_leaders = max(remote_leaders, self._remote_leaders * 7 // 8)
-        self._enough = min(self.callers * _GATHERED_SHARE, self._remote_leaders * _RPC_REQUESTS)
+        self._crowd = max(self.unanswered, self._crowd * _CROWD_DECAY)
+        self._enough = min(self._crowd * _GATHERED_SHARE, self._remote_leaders * _RPC_REQUESTS)
 
 
 class _CommandBatch(DirectBatch, msgspec.Struct):
     requests: list[Request] = []
+    unparsed: UnparsedRequests | None = None
+    """The requests with the same service and terms that are not parsed here."""
 
     def _dispatch(self) -> Dispatch:
         terms, route = self.terms, self.received[0].route
@@ -191,7 +215,7 @@ class _CommandBatch(DirectBatch, msgspec.Struct):
                 if (reply := outcome.replies[0]) and reply[:1] == handler.json_prefix:
                     result = reply[1:].strip()
                 else:
-                    result = handler.result(reply, self.requests[number].id)
+                    result = handler.result(reply, self._request_id(number))
                 if outcome.position != position:
                     template, envelope_bytes = response_template(b"reply", partition.token(outcome.position))
                     position = outcome.position
@@ -199,3 +223,42 @@ class _CommandBatch(DirectBatch, msgspec.Struct):
             except Exception as error:  # noqa: BLE001 - `error_response` logs it
                 responses.append(self._failure(each, error))
         return responses
+
+    def _request_id(self, number: int) -> bytes:
+        return self.requests[number].id
+
+
+class _UnparsedBatch(_CommandBatch, msgspec.Struct, kw_only=True):
+    unparsed: UnparsedRequests
+
+    @classmethod
+    def of(cls, owner: BatchOwner, unparsed: UnparsedRequests) -> Self:
+        return cls(owner, unparsed.terms, unparsed.routed, unparsed.received, unparsed=unparsed)
+
+    def _dispatch(self) -> Dispatch:
+        terms, route, calls = self.terms, self.received[0].route, self.unparsed.calls
+        handler: CommandHandler = route.handler  # type: ignore[assignment]
+        return UnparsedDispatch(
+            ParsedOnDemand(self._parse, len(calls)),
+            [each.responder.client for each in self.received],
+            terms.deadline_s,
+            terms.priority,
+            self._respond,
+            self.owner.start_task,
+            handler.rerouting and handler.rerouting(route.node),
+            calls=calls,
+            caller=terms.logged_caller,
+            callers=self.owner.callers,
+            leaders=self.unparsed.leaders,
+        )
+
+    def _parse(self, number: int) -> Request:
+        handler: CommandHandler = self.received[number].route.handler  # type: ignore[assignment]
+        _, text, request_id = self.unparsed.calls[number]
+        return attributed(Request(request_id, handler.encode(handler.parse(text))), self.terms.logged_caller)
+
+    def _responses(self, partition: PartitionHandle, outcomes: Outcomes) -> list[DirectResponse]:
+        return [] if take_back(self.received, outcomes, self.owner.add) else super()._responses(partition, outcomes)
+
+    def _request_id(self, number: int) -> bytes:
+        return self.unparsed.calls[number][2]

@@ -35,6 +35,7 @@ from ropewalk.host.tasks import background_tasks, open_tasks
 from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority
 from ropewalk.net.rpc import ListeningRpcTransport, RpcTransport
 from ropewalk.runtime.calls.event_readers import pass_on_readers, reader_findings
+from ropewalk.runtime.calls.gathering import Gathering
 from ropewalk.runtime.calls.placed_partition import PlacedPartition, replica_of
 from ropewalk.runtime.clocks.clock_watch import ClockWatch
 from ropewalk.runtime.clocks.guarded_clock import GuardedClock, guarded
@@ -412,7 +413,7 @@ class _Process:
                 share = mover.share_of(service)
                 view = await start_checked(service, self.replicas, rollout, own=own, logs=logs, share=share)
         node = Node(service, cast("list[LocalPartition]", view.partitions))
-        node.cluster, node.topology = self.cluster, view
+        node.cluster, node.topology, node.gathering = self.cluster, view, self.replicas.gathering
         if worker is not None:
             node.homes = node.homes or worker.homes.get(service.name, 0)
         for partition in node.local_replicas:
@@ -594,6 +595,7 @@ class Node:
         self._partitions: Sequence[PartitionHandle] = replicas
         self.topology = TopologyView(service, cast("list[PartitionHandle]", replicas))
         self.companions = companions or {}
+        self.gathering: Gathering | None = None
         self.parent: Node | None = None
         """The first service that has this one as a companion."""
         self.siblings: Sequence[Node] = ()

@@ -1,0 +1,399 @@
+"""Requests that go to their leader unparsed get the responses that they would get at that leader, and run once."""
+
+import asyncio
+from collections import Counter
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from functools import reduce
+from itertools import count
+from operator import or_
+from typing import Annotated, get_args
+from urllib.parse import urlencode
+
+import msgspec
+import pytest
+from pydantic import AfterValidator
+
+from ropewalk import App, Refuse
+from ropewalk.app.callables.calls.functions import Function
+from ropewalk.app.database.key_placement.routing import key_of_text
+from ropewalk.app.node.call_parser import CallParser
+from ropewalk.core.callers import Caller
+from ropewalk.errors import OutcomeUnknown
+from ropewalk.http.authorization import VERIFIED
+from ropewalk.http.budgets import BUDGETS, Budgets
+from ropewalk.http.protocol.direct_commands import DirectCommands, DirectRequest
+from ropewalk.runtime import Placement
+from ropewalk.runtime.calls import leader_protocol as wire
+from ropewalk.runtime.calls.rpc_server import RpcServer
+from ropewalk.storage.local.shared_memory import MemoryRpcTransport
+from ropewalk.testing.virtual_time import run_virtual, virtual_loop
+from tests.http.test_direct_commands import Counted
+from tests.runtime.test_placement import cluster
+from tests.runtime.test_replicas import passed
+from tests.splitting import split
+from tests.waiting import until
+
+NAMES = [f"p{number}" for number in range(24)]
+UNPARSED = wire.SubmitUnparsed, wire.ReadUnparsed
+
+
+@dataclass
+class Player:
+    name: str
+    score: int = 0
+
+
+def league(partitions=3):
+    app = App("league", partitions=partitions)
+    players = app.table(Player, key="name")
+
+    @app.command
+    def earn(name: str, points: int = 1) -> int:
+        if points < 0:
+            raise Refuse("negative", status=418)
+        player = players.get(name) or players.add(Player(name))
+        player.score += 1 // points
+        return player.score
+
+    @app.command(partition_by="name")
+    def shout(name: Annotated[str, AfterValidator(str.upper)]) -> str:
+        return name
+
+    @app.command
+    def sign(name: str) -> str:
+        return app.caller().name
+
+    @app.query(owner={"player": "name"})
+    def score(name: str, scale: int = 1) -> int:
+        return players[name].score // scale
+
+    @app.query
+    def viewer(name: str) -> str:
+        return app.caller().name
+
+    @app.query
+    def total(name: str) -> int:
+        return sum(each.score for each in players)
+
+    return app.service()
+
+
+class Pending(asyncio.Future):
+    """A connection without a socket. Its result is a reply or an answer, an error's status, or "declined"."""
+
+    client = None
+
+    def scope_for(self, headers):
+        return {"type": "http", "headers": headers, BUDGETS: self.budgets}
+
+    def respond(self, status, rest):
+        body = msgspec.json.decode(rest.partition(b"\r\n\r\n")[2])
+        self.token = body.get("token")
+        self.set_result(body.get("reply", body.get("answer", status)))
+
+    def decline(self, _):
+        self.set_result("declined")
+
+
+class Entrance:
+    """The direct path of a node. The calls of one loop turn are submitted together."""
+
+    def __init__(self, node):
+        self.node, self.direct, self.budgets = node, DirectCommands(asyncio.create_task), Budgets()
+        self.routes = {(each.method, each.path.split("/")[2]): each for each in Counted(node).direct_routes}
+
+    def __call__(self, function, method="POST", key=b"", **arguments):
+        pending, headers = Pending(), {b"idempotency-key": key} if key else {}
+        pending.budgets = self.budgets
+        texts = (b"", urlencode(arguments).encode()) if method == "GET" else (msgspec.json.encode(arguments), b"")
+        self.direct.add(DirectRequest(self.routes[method, function], pending, headers, *texts))
+        return pending
+
+    def each(self, function, method="POST", **arguments):
+        return asyncio.gather(*(self(function, method, name=name, **arguments) for name in NAMES))
+
+    def partition_of(self, name):
+        return self.node.at(key_of_text(name))
+
+    def remote(self, *, has_replica):
+        """Return the names of a partition that another node leads."""
+        partitions = [each for each in self.node.partitions if not each.leads and bool(each.local) == has_replica]
+        return [name for name in NAMES if self.partition_of(name) in partitions[:1]]
+
+    def admit(self, caller):
+        for route in self.routes.values():
+            route.admits = lambda scope: scope.update({VERIFIED: caller}) is None
+
+
+@asynccontextmanager
+async def three_nodes(replicas=2):
+    """Yield nodes that each lead a partition and know the other leaders, and their entrances. All scores are 3."""
+    async with cluster(3, league(), placement=Placement(replicas=replicas)) as nodes:
+        entrances = [*map(Entrance, nodes.running.values())]
+        await until(lambda: all(any(at.leads for at in each.node.partitions) for each in entrances), every_s=0.5)
+        for scores, entrance in enumerate(entrances, 1):
+            assert await entrance.each("earn") == [scores] * len(NAMES)
+        yield nodes, entrances
+        assert not any(each.budgets.accounts or each.direct.unanswered for each in entrances)
+
+
+@pytest.fixture
+def rpcs(monkeypatch):
+    """Count the requests that reach any leader, by their type."""
+    counts, begin = Counter(), RpcServer._begin
+
+    def counted(server, question):
+        if question:
+            counts[type(wire.REQUESTS.decode(question))] += 1
+        return begin(server, question)
+
+    monkeypatch.setattr(RpcServer, "_begin", counted)
+    return counts
+
+
+def test_each_call_is_parsed_once_and_each_leader_gets_one_rpc(rpcs, monkeypatch):
+    parsed, call_from = Counter(), Function.call_from
+    monkeypatch.setattr(Function, "call_from", lambda *given: parsed.update([given[0].name]) or call_from(*given))
+
+    async def main():
+        async with three_nodes() as (_, (entrance, *_)):
+            rpcs.clear()
+            parsed.clear()
+            assert await entrance.each("earn") == [4] * 24
+            assert await entrance.each("score") == await entrance.each("score", "GET") == [4] * 24
+            assert parsed == {"earn": 24, "score": 48}
+            assert [rpcs[each] for each in (*UNPARSED, wire.SubmitEach, wire.ReadEach, wire.Where)] == [2, 4, 0, 0, 0]
+
+    run_virtual(main())
+
+
+def test_every_node_gives_the_leaders_responses(rpcs):
+    async def main():
+        async with three_nodes() as (_, entrances):
+            for entrance in entrances:
+                rpcs.clear()
+                assert await entrance.each("earn", points=-1) == [418] * 24
+                assert await entrance.each("earn", points=0) == await entrance.each("score", scale=0) == [500] * 24
+                keyed = [entrance("earn", key=name.encode(), name=name) for name in NAMES]
+                assert await asyncio.gather(*keyed) == [4] * 24
+                logs = [each.token.rpartition(":")[0] for each in keyed]
+                assert logs == [entrance.partition_of(name).log_name for name in NAMES]
+                reused = [entrance("earn", key=name.encode(), name=name, points=2) for name in NAMES]
+                assert await asyncio.gather(*reused) == [422] * 24
+                assert (rpcs[wire.SubmitUnparsed], rpcs[wire.SubmitEach]) == (8, 0)
+
+    run_virtual(main())
+
+
+@pytest.mark.parametrize(("function", "argument", "result"), [("earn", "points", 4), ("score", "scale", 3)])
+def test_an_invalid_request_is_left_to_the_application_and_fails_no_other(function, argument, result):
+    async def main():
+        async with three_nodes() as (_, (entrance, *_)):
+            invalid = entrance.each(function, **{argument: "many"})
+            assert await entrance.each(function) == [result] * 24
+            assert await invalid == ["declined"] * 24
+
+    run_virtual(main())
+
+
+def test_a_misrouted_command_runs_at_its_own_partition_and_a_misrouted_query_is_right(monkeypatch):
+    async def main():
+        async with three_nodes() as (_, (entrance, *_)):
+            wrong = entrance.partition_of(entrance.remote(has_replica=True)[0]).identity.partition
+            monkeypatch.setattr(CallParser, "router", lambda *_: lambda _: wrong)
+            sent = [entrance("earn", name=name) for name in NAMES]
+            assert await asyncio.gather(*sent) == await entrance.each("score") == [4] * 24
+            logs = [each.token.rpartition(":")[0] for each in sent]
+            assert logs == [entrance.partition_of(name).log_name for name in NAMES]
+
+    run_virtual(main())
+
+
+def test_a_call_with_a_validator_is_parsed_where_it_arrives(rpcs):
+    async def main():
+        async with three_nodes() as (_, (entrance, *_)):
+            rpcs.clear()
+            assert await entrance.each("shout") == [each.upper() for each in NAMES]
+            assert (rpcs[wire.SubmitUnparsed], rpcs[wire.SubmitEach]) == (0, 2)
+
+    run_virtual(main())
+
+
+def test_the_leader_sees_the_caller_and_checks_its_limits(rpcs):
+    async def main():
+        async with three_nodes() as (_, (entrance, *_)):
+            rpcs.clear()
+            entrance.admit(Caller("key:ada", ("client",)))
+            assert await entrance.each("sign") == await entrance.each("viewer") == ["key:ada"] * 24
+            own, other, *_ = entrance.remote(has_replica=False)
+            entrance.admit(Caller("key:ben", ("client",), {"player": own}))
+            assert await asyncio.gather(entrance("score", name=own), entrance("score", "GET", name=own)) == [3, 3]
+            assert await asyncio.gather(entrance("score", name=own), entrance("score", name=other)) == [3, "declined"]
+            assert [rpcs[each] for each in UNPARSED] == [2, 4]
+
+    run_virtual(main())
+
+
+@pytest.mark.parametrize("leader", ["of other code", "of release 0.10.0"])
+def test_a_leader_that_may_parse_otherwise_gets_parsed_calls(rpcs, monkeypatch, leader):
+    parse_with = RpcServer.parse_with
+
+    def with_other_code(server, *given):
+        parse_with(server, *given)
+        server._parses_as = b"other"
+
+    monkeypatch.setattr(RpcServer, "parse_with", with_other_code if leader == "of other code" else lambda *_: None)
+
+    async def main():
+        async with three_nodes() as (_, (entrance, *_)):
+            assert await entrance.each("earn") == await entrance.each("score") == [4] * 24
+            assert not any(rpcs[each] for each in UNPARSED)
+
+    run_virtual(main())
+
+
+def test_queries_are_parsed_here_if_their_retry_reaches_a_leader_of_release_0_10(monkeypatch):
+    known = reduce(or_, [each for each in get_args(wire.REQUESTS.type) if each not in UNPARSED])
+
+    async def main():
+        async with three_nodes() as (_, (entrance, *_)):
+            monkeypatch.setattr(wire, "REQUESTS", msgspec.msgpack.Decoder(known))
+            assert await entrance.each("score") == [3] * 24
+
+    run_virtual(main())
+
+
+@pytest.mark.parametrize("fault", ["lost request", "lost response", "late request", "repeated request"])
+def test_a_command_without_a_key_takes_effect_once_whatever_happens_to_its_rpc(monkeypatch, fault):
+    ask, late, seen = MemoryRpcTransport.ask, [], set()
+
+    async def faulty(transport, name, request, *, deadline_s):
+        if b"Unparsed" not in request or request in seen:
+            return await ask(transport, name, request, deadline_s=deadline_s)
+        seen.add(request)
+        if fault == "repeated request":
+            both = [ask(transport, name, request, deadline_s=deadline_s) for _ in range(2)]
+            await asyncio.gather(*both)
+            return await ask(transport, name, request, deadline_s=deadline_s)
+        if fault == "lost response":
+            await ask(transport, name, request, deadline_s=deadline_s)
+        elif fault == "late request":
+            late.append(ask(transport, name, request, deadline_s=deadline_s))
+        raise OutcomeUnknown("Lost.")
+
+    async def main():
+        async with three_nodes() as (_, (entrance, *_)):
+            monkeypatch.setattr(MemoryRpcTransport, "ask", faulty)
+            assert await entrance.each("earn") == [4] * 24
+            await asyncio.gather(*late)
+            late.clear()
+            assert await entrance.each("score") == [4] * 24
+            await asyncio.gather(*late)
+            assert len(seen) == 4
+
+    run_virtual(main())
+
+
+def test_a_command_that_outlasts_its_first_attempt_gets_its_reply():
+    async def main():
+        async with three_nodes() as (_, (entrance, other, _)):
+            [paused] = [each.local.pause(for_s=600) for each in other.node.partitions if each.leads]
+            await paused.began()
+            sent = entrance.each("earn")
+            await passed(3)
+            await paused.end()
+            assert await sent == [4] * 24
+
+    run_virtual(main())
+
+
+@pytest.mark.parametrize("load", [0, 1])
+@pytest.mark.parametrize("change", ["move", "drain", "split"])
+def test_no_call_fails_or_reads_an_old_score_while_the_leaders_change(rpcs, change, load):
+    async def main():
+        async with three_nodes(replicas=3) as (_, entrances):
+            virtual_loop().simulated_load, node = load, entrances[1].node
+            if change == "move":
+                work = next(each for each in node.replicas if not each.leads).take_lead()
+            else:
+                work = split(node, partitions=5) if change == "split" else node.cluster.drain(node.cluster.name)
+            changing, scores = asyncio.create_task(work), count(4)
+
+            async def play():
+                score = next(scores)
+                assert await entrances[score % 3].each("earn") == [score] * 24
+                assert await entrances[score // 3 % 3].each("score") == [score] * 24
+                await passed(0.02)
+
+            while not changing.done():
+                await play()
+            await changing
+            rpcs.clear()
+            for _ in range(6):
+                await play()
+            assert all(rpcs[each] for each in UNPARSED)
+
+    run_virtual(main())
+
+
+@pytest.mark.parametrize("has_replica", [True, False])
+def test_a_query_that_needs_other_partitions_continues_on_a_replica_here_or_else_at_its_leader(rpcs, has_replica):
+    async def main():
+        async with three_nodes() as (_, entrances):
+            entrance = next(each for each in entrances if each.remote(has_replica=has_replica))
+            names = entrance.remote(has_replica=has_replica)[:2]
+            rpcs.clear()
+            for _ in range(2):
+                assert await asyncio.gather(*(entrance("total", name=name) for name in names)) == [72, 72]
+            assert (rpcs[wire.ReadUnparsed], rpcs[wire.Read]) == ((1, 0) if has_replica else (2, 4))
+
+    run_virtual(main())
+
+
+def test_a_leader_that_cannot_write_answers_no_strong_query():
+    async def main():
+        async with three_nodes() as (_, (entrance, *others)):
+            names = entrance.remote(has_replica=False)
+            [leader] = [at.local for each in others if (at := each.partition_of(names[0])).leads]
+            paused = leader.pause(for_s=600)
+            await paused.began()
+            sent = [entrance("score", name=name) for name in names]
+            await passed(3)
+            assert not any(each.done() for each in sent)
+            await paused.end()
+            assert await asyncio.gather(*sent) == [3] * len(names)
+
+    run_virtual(main())
+
+
+@pytest.mark.parametrize(("function", "results"), [("score", [3] * 6), ("earn", [4, 4, 5, 5, 6, 6])])
+@pytest.mark.parametrize(("load", "records"), [(0, 3), (20, 1)])
+def test_a_busy_leader_has_its_own_and_the_forwarded_calls_share_one_record(function, results, load, records):
+    async def main():
+        async with three_nodes() as (_, entrances):
+            for entrance in entrances:
+                # It has just had a crowd of callers, and so the leader expects more. It doesn't wait for them itself.
+                entrance.direct.callers, entrance.direct._remote_leaders = 100, 0
+            names = entrances[0].remote(has_replica=False)[:2]
+            [leader] = [at.local for each in entrances if (at := each.partition_of(names[0])).leads]
+            virtual_loop().simulated_load, before, sent = load, leader.partition.applied.position, []
+            for entrance in entrances:
+                sent += [entrance(function, name=name) for name in names]
+                await passed(0.005)
+            assert sorted(await asyncio.gather(*sent)) == results
+            assert leader.partition.applied.position - before == records
+
+    run_virtual(main())
+
+
+def test_a_node_that_leads_nothing_does_the_leaders_no_extra_work(rpcs):
+    async def main():
+        async with three_nodes(replicas=3) as (_, (entrance, *_)):
+            await entrance.node.cluster.drain(entrance.node.cluster.name)
+            await passed(5)
+            rpcs.clear()
+            assert await entrance.each("earn") == await entrance.each("score") == [4] * 24
+            assert not any(rpcs[each] for each in (*UNPARSED, wire.ReadEach))
+
+    run_virtual(main())
