@@ -720,6 +720,8 @@ class Worker:
         # A settled job has no result. Its place needs a poll only if the worker has stopped waiting for jobs.
         if job.number or self._results or not self._has_room.is_set():
             self._has_news.set()
+        else:
+            self._offer_room()
         if not self._running:
             self._is_idle.set()
 
