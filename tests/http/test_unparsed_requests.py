@@ -26,13 +26,14 @@ from ropewalk.http.protocol.direct_commands import DirectCommands, DirectRequest
 from ropewalk.runtime import Placement
 from ropewalk.runtime.calls import leader_protocol as wire
 from ropewalk.runtime.calls.rpc_server import RpcServer
-from ropewalk.storage.local.shared_memory import MemoryRpcTransport
+from ropewalk.storage.local.shared_memory import MemoryRpcTransport, SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
-from tests.http.test_direct_commands import Counted
+from tests.access.secured import secured
+from tests.http.test_direct_commands import Counted, client_of
 from tests.runtime.test_placement import cluster
 from tests.runtime.test_replicas import passed
 from tests.splitting import split
-from tests.waiting import until
+from tests.waiting import Wait, until
 
 NAMES = [f"p{number}" for number in range(24)]
 UNPARSED = wire.SubmitUnparsed, wire.ReadUnparsed
@@ -367,9 +368,8 @@ def test_a_leader_that_cannot_write_answers_no_strong_query():
     run_virtual(main())
 
 
-@pytest.mark.parametrize(("function", "results"), [("score", [3] * 6), ("earn", [4, 4, 5, 5, 6, 6])])
 @pytest.mark.parametrize(("load", "records"), [(0, 3), (20, 1)])
-def test_a_busy_leader_has_its_own_and_the_forwarded_calls_share_one_record(function, results, load, records):
+def test_a_busy_leader_confirms_its_own_and_the_forwarded_queries_with_one_record(load, records):
     async def main():
         async with three_nodes() as (_, entrances):
             for entrance in entrances:
@@ -379,12 +379,50 @@ def test_a_busy_leader_has_its_own_and_the_forwarded_calls_share_one_record(func
             [leader] = [at.local for each in entrances if (at := each.partition_of(names[0])).leads]
             virtual_loop().simulated_load, before, sent = load, leader.partition.applied.position, []
             for entrance in entrances:
-                sent += [entrance(function, name=name) for name in names]
+                sent += [entrance("score", name=name) for name in names]
                 await passed(0.005)
-            assert sorted(await asyncio.gather(*sent)) == results
+            assert await asyncio.gather(*sent) == [3] * 6
             assert leader.partition.applied.position - before == records
 
     run_virtual(main())
+
+
+def test_queries_that_a_leader_has_gathered_are_answered_when_it_is_deposed():
+    async def main():
+        async with three_nodes(replicas=3) as (_, (entrance, *_)):
+            names = entrance.remote(has_replica=True)
+            virtual_loop().simulated_load, entrance.direct._remote_leaders, entrance.direct.callers = 20, 0, 100
+            sent = [entrance("score", name=name) for name in names]
+            await passed(0.005)
+            assert not any(each.done() for each in sent)
+            await entrance.partition_of(names[0]).local.take_lead()
+            assert await asyncio.gather(*sent) == [3] * len(names)
+
+    run_virtual(main())
+
+
+@pytest.mark.anyio
+async def test_keys_and_their_limits_hold_on_every_node(tmp_path, rpcs):
+    shared = SharedMemory()
+    async with (
+        secured(league(2), tmp_path, shared.engine()) as first,
+        secured(league(2), tmp_path, shared.engine()) as second,
+    ):
+        await until(lambda: all(any(each.leads for each in at.node.partitions) for at in (first, second)))
+        own, other = [name for name in NAMES if first.node.at(key_of_text(name)).leads][:2]
+        ada, ben = await first.key("ada", "client"), await first.key("ben", "client", only={"player": own})
+        async with client_of(second.node) as (http, _):
+            for name in own, other:
+                await first.http.post("/commands/earn", json={"name": name}, headers=ada)
+            wait = Wait()
+            # A node checks a credential in full, and so off the direct path, until it has cached it.
+            while min(rpcs[each] for each in UNPARSED) < 3:
+                sent = [http.get(f"/queries/score?name={name}", headers=ben) for name in (own, other)]
+                sent += [http.post("/commands/sign", json={"name": own}, headers=each) for each in (ada, ben, {})]
+                responses = await asyncio.gather(*sent)
+                assert [each.status_code for each in responses] == [200, 403, 200, 403, 401]
+                assert (responses[0].json()["answer"], responses[2].json()["reply"]) == (1, "key:ada")
+                await wait.pause(0.02)
 
 
 def test_a_node_that_leads_nothing_does_the_leaders_no_extra_work(rpcs):

@@ -65,7 +65,7 @@ _KEY: Final = IDEMPOTENCY_KEY.lower().encode()
 _RPC_REQUESTS: Final = 16
 """Gathering ends at this many requests for each remote leader. An RPC then costs a small part of its commands."""
 
-_GATHERED_SHARE: Final = 0.6
+_GATHERED_SHARE: Final = 0.75
 """Gathering also ends at this share of the callers, so that the others keep the leaders busy."""
 
 _CROWD_DECAY: Final = 0.95
@@ -248,7 +248,6 @@ class _UnparsedBatch(_CommandBatch, msgspec.Struct, kw_only=True):
             handler.rerouting and handler.rerouting(route.node),
             calls=calls,
             caller=terms.logged_caller,
-            callers=self.owner.callers,
             leaders=self.unparsed.leaders,
         )
 

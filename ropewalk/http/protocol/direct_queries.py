@@ -43,10 +43,11 @@ from ropewalk.http.protocol.direct_requests import (
 )
 from ropewalk.http.protocol.unparsed_requests import UnparsedRequests, take_back, unparsed_requests
 from ropewalk.observability.trace_buffer import SLOW_NS
+from ropewalk.runtime.calls.gathering import Gathering
 from ropewalk.runtime.calls.placed_partition import replica_of
 from ropewalk.runtime.calls.read_dispatch import ReadDispatch, ReadOutcomes
 from ropewalk.runtime.calls.unparsed_dispatch import ParsedOnDemand, UnparsedReadDispatch
-from ropewalk.runtime.partition.local import LocalPartition
+from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.service.handles import PartitionHandle, ReadAnswer, ReadOutcome
 from ropewalk.storage.ports.read_levels import STRONG, ReadLevel
 
@@ -214,8 +215,15 @@ class QueryBatch(DirectBatch, msgspec.Struct, kw_only=True):
         self.received.append(request)
         self.queries.append(query)
 
-    def _needs_record(self, replica: LocalPartition) -> bool:
-        return self.level is STRONG and not replica.reach_at_once()
+    def _gathering(self) -> Gathering | None:
+        """Return the forwarded queries, if all of these need a record that confirms a leader in this process."""
+        node = cast(Node, self.received[0].route.node)
+        if self.level is not STRONG or self.begun is not None or len(node.partitions) == 1:
+            return None
+        for replica in map(replica_of, self.routed):
+            if replica is None or not replica.leads or replica.reach_at_once():
+                return None
+        return node.gathering
 
     def _dispatch(self) -> ReadDispatch:
         route = self.received[0].route

@@ -11,7 +11,7 @@ from functools import lru_cache, partial
 from http import HTTPStatus
 from itertools import chain
 from time import monotonic, time_ns
-from typing import Any, Final, Protocol, cast
+from typing import Any, Final, Protocol
 
 import msgspec
 from starlette.requests import Request as HttpRequest
@@ -35,10 +35,8 @@ from ropewalk.observability.span_recorder import Sampler, note_request
 from ropewalk.observability.trace_buffer import SLOW_NS
 from ropewalk.runtime.calls.dispatch import Dispatch, Rerouting
 from ropewalk.runtime.calls.gathering import Gathering
-from ropewalk.runtime.calls.placed_partition import relief_of, replica_of
+from ropewalk.runtime.calls.placed_partition import relief_of
 from ropewalk.runtime.calls.read_dispatch import ReadDispatch, ReadRerouting
-from ropewalk.runtime.node.node import Node
-from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.partition.relief import CROWD
 from ropewalk.runtime.service.arguments import as_logged_caller
 from ropewalk.runtime.service.guard import Guard
@@ -279,19 +277,8 @@ class DirectBatch(msgspec.Struct):
         return dispatch.remote_leaders
 
     def _gathering(self) -> Gathering | None:
-        """Return the forwarded calls with which the requests can share a record, if all are for leaders here."""
-        node = cast(Node, self.received[0].route.node)
-        if len(node.partitions) == 1:
-            return None
-        for replica in map(replica_of, self.routed):
-            if replica is None or not (replica.leads and self._needs_record(replica)):
-                return None
-        return node.gathering
-
-    def _needs_record(self, replica: LocalPartition) -> bool:
-        """Return False if a leader can answer the requests without writing to its log."""
-        del replica
-        return True
+        """Return the forwarded calls that the requests wait for, if any."""
+        return None
 
     def _delay_s(self) -> float:
         """Return how long the requests give way to those of followers: see `runtime.partition.relief`."""

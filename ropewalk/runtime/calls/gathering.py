@@ -1,9 +1,9 @@
-"""A busy leader's wait for further direct requests, so that those of several senders share a record.
+"""A busy leader's wait for further Strong queries, so that those of several senders share a confirming record.
 
-Each of many senders has only a few calls for one leader. Strong queries on a shared log need a record too, which
-confirms the leader. Group commit can't wait for them, since only the senders know how many callers there are.
+Each of many senders has only a few queries for one leader, and a record of a shared log costs more than those do.
+Group commit can't wait for them, since only the senders know how many callers there are.
 
-Promise:    only a busy process waits, as `ropewalk.host.linger` says; the calls of a sender that has few callers
+Promise:    only a busy process waits, as `ropewalk.host.linger` says; the queries of a sender that has few callers
             never wait; work runs in the order of its arrival.
 Checked by: tests/runtime/test_gathering.py
 """
@@ -14,8 +14,8 @@ from typing import Final
 
 from ropewalk.host.linger import Linger
 
-_SHARE: Final = 0.4
-"""A wait ends at this share of a sender's callers. Senders gather the rest, so a larger one would stall both."""
+_SHARE: Final = 0.3
+"""A wait ends at this share of a sender's callers. Senders gather most others, so more would stall both."""
 
 _LINGERS: Final = 3
 """The longest wait, in multiples of a record's. Senders gather their calls for as long."""

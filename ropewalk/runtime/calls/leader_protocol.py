@@ -95,13 +95,11 @@ UnparsedCall = tuple[str, bytes, bytes]
 class SubmitUnparsed(LeaderRequest, frozen=True):
     """A `SubmitEach` whose requests the leader makes, sent only to one that `parses_as` the sender does.
 
-    An empty result returns them all to the sender: none has had an effect. `callers` is the number of the sender's
-    requests in progress: see `runtime.calls.gathering`.
+    An empty result returns them all to the sender: none has had an effect.
     """
 
     calls: Sequence[UnparsedCall]
     caller: Caller | None
-    callers: int
     deadline_s: float
     priority: Priority
     id: bytes
@@ -134,6 +132,7 @@ class ReadUnparsed(LeaderRequest, frozen=True):
     """A Strong `ReadEach` whose queries the leader makes, if it `parses_as` the sender does.
 
     An empty result returns them all to the sender. A retry may reach another leader than the first attempt.
+    `callers` is the number of the sender's requests in progress: see `runtime.calls.gathering`.
     """
 
     calls: Sequence[UnparsedCall]

@@ -257,7 +257,6 @@ class RemotePartition:
         requests: Sequence[Request],
         numbers: Sequence[int],
         caller: Caller | None,
-        callers: int,
         deadline_s: float,
         priority: Priority,
         on_outcomes: OnOutcomes,
@@ -268,7 +267,7 @@ class RemotePartition:
         if not numbers:
             return
         own, leader = [*map(calls.__getitem__, numbers)], self._leader
-        batch = wire.SubmitUnparsed(own, caller, callers, deadline_s, priority, self._new_id(), [*self._acknowledged])
+        batch = wire.SubmitUnparsed(own, caller, deadline_s, priority, self._new_id(), [*self._acknowledged])
         self._send_batch_once(
             wire.encode(batch),
             batch,

@@ -149,9 +149,9 @@ class RpcServer:
         # A handler may wait for later records, and this replica can't lead again or stop until it has ended.
         for task in self._handlers:
             task.cancel()
-        if self._parses_as:
-            # Their senders get them back, and don't take the end of this process for a lost response.
-            self._gathering.flush()
+        # Their senders get them back.
+        while self._reads:
+            self._answer_reads(self._reads.popitem()[1])
 
     async def answer(self, question: bytes) -> bytes:
         """Handle an encoded request, and return the encoded response."""
@@ -180,25 +180,18 @@ class RpcServer:
             return response
         return self._answer_once(asked)
 
-    def _submit_unparsed(self, batch: wire.SubmitUnparsed) -> "asyncio.Future[bytes]":
-        if self._place() is None:
-            return ready_response(self._returned(()))
-        response: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
-        enqueue = partial(copy_context().run, self._enqueue_unparsed, batch, response)
-        self._gathering.add(enqueue, calls=len(batch.calls), callers=batch.callers)
-        return response
-
-    def _enqueue_unparsed(self, batch: wire.SubmitUnparsed, response: "asyncio.Future[bytes]") -> None:
-        self._forget(batch.acknowledged)
+    def _submit_unparsed(self, batch: wire.SubmitUnparsed) -> Awaitable[bytes]:
         # A retry of one request may have overtaken the batch.
-        if batch.id in self._responses:
-            resolve(response, self._responses[batch.id][1])
-        elif batch.id in self._calls:
-            self._calls[batch.id][0].add_done_callback(lambda first: resolve(response, first.result()))
-        elif (place := self._place()) is None or (requests := self._parser.requests(batch, *place)) is None:
-            resolve(response, self._returned(()))
-        else:
-            self._enqueue_each(batch, requests, response, is_vetted=True)
+        is_known = batch.id in self._responses or batch.id in self._calls
+        requests: Sequence[Request] | None = ()
+        if not is_known:
+            place = self._place()
+            requests = None if place is None else self._parser.requests(batch, *place)
+        if requests is None:
+            self._forget(batch.acknowledged)
+            return ready_response(self._returned(()))
+        parsed = wire.SubmitEach(requests, (), batch.deadline_s, batch.priority, batch.id, batch.acknowledged)
+        return self._answer_once(parsed) if is_known else self._begin_each(parsed, is_vetted=True)
 
     def _read_unparsed(self, batch: wire.ReadUnparsed) -> "asyncio.Future[bytes]":
         response: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
@@ -308,25 +301,12 @@ class RpcServer:
                 del self._queries[query_id]
         return response
 
-    def _begin_each(self, batch: wire.SubmitEach) -> "asyncio.Future[bytes]":
+    def _begin_each(self, batch: wire.SubmitEach, *, is_vetted: bool = False) -> "asyncio.Future[bytes]":
         self._forget(batch.acknowledged)
         if self._deposed_s is not None:
             return ready_response(self._not_leading())
-        requests = join_forwarded(batch.requests, batch.callers) if batch.callers else batch.requests
-        # The transport gets a future of its own, which it may cancel.
-        own: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
-        self._enqueue_each(batch, requests, own, is_vetted=False)
-        return own
-
-    def _enqueue_each(
-        self,
-        batch: wire.SubmitEach | wire.SubmitUnparsed,
-        requests: Sequence[Request],
-        own: "asyncio.Future[bytes]",
-        *,
-        is_vetted: bool,
-    ) -> None:
         connection, node = ClientConnection(), CALLER.get()
+        requests = join_forwarded(batch.requests, batch.callers) if batch.callers else batch.requests
         futures = self._outcomes[batch.id] = cast(LocalPartition, self._partition).enqueue_each_here(
             requests,
             [connection] * len(requests),
@@ -336,8 +316,12 @@ class RpcServer:
         )
         if node is not None:
             node.waits[connection] = ClientConnection.leave
-        self._calls[batch.id] = own.get_loop().create_future(), connection
+        # The transport gets a future of its own, which it may cancel.
+        loop = futures[-1].get_loop()
+        own: asyncio.Future[bytes] = loop.create_future()
+        self._calls[batch.id] = loop.create_future(), connection
         futures[-1].add_done_callback(partial(self._finish_each, batch.id, own, node))
+        return own
 
     def _finish_each(
         self, batch_id: bytes, own: "asyncio.Future[bytes]", node: ClientConnection | None, _: object

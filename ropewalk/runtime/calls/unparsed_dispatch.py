@@ -52,7 +52,6 @@ class UnparsedDispatch(Dispatch, msgspec.Struct, kw_only=True):
 
     calls: Sequence[UnparsedCall]
     caller: Caller | None
-    callers: int
     leaders: dict[PartitionHandle, RemotePartition]
 
     def _submit_together(self, partition: PartitionHandle, numbers: Sequence[int]) -> bool:
@@ -67,7 +66,6 @@ class UnparsedDispatch(Dispatch, msgspec.Struct, kw_only=True):
                 self.requests,
                 part,
                 self.caller,
-                self.callers,
                 self.deadline_s,
                 self.priority,
                 on_outcomes,
