@@ -32,9 +32,11 @@ from ropewalk.runtime.calls.rpc_server import INSPECTIONS
 from ropewalk.runtime.cluster import Cluster, Placement
 from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
+from tests import patient_httpx as httpx
 from tests.app import test_job_shards
 from tests.app.state_machine.spanning_commands.test_rerouting import network  # noqa: F401
 from tests.coordination.jobs.test_operating import command
+from tests.spans import collected
 from tests.splitting import split
 from tests.waiting import until
 
@@ -266,6 +268,39 @@ def test_short_runs_bypass_the_queue_unless_it_is_paused():
             assert await s.result(id_) == "done"
 
     run_virtual(main())
+
+
+def test_a_node_without_the_queue_learns_of_a_pause_and_seldom_asks():
+    async def main():
+        async with cluster(4, partitions=2) as nodes:
+            node = next(each.node for each in nodes.all if "shop-jobs/0" not in each.node.cluster.partitions)
+            with patch.object(queues, "read", wraps=queues.read) as read:
+                assert [await queues.may_be_paused(node, "workflow-commands") for _ in range(9)] == [False] * 9
+            assert read.call_count == 1
+            await queues.submit(node, jobs.PauseQueue("workflow-commands"))
+            await asyncio.sleep(0.1)
+            assert await queues.may_be_paused(node, "workflow-commands")
+
+    run_virtual(main())
+
+
+def test_a_run_in_a_shard_continues_the_trace_of_its_command():
+    async def main():
+        s = shop(new_log())
+        async with open_node(s.app.service(), open_engine("memory:"), check=False) as node, serving(node) as url:
+            await run_shards.open_shards(node)
+            # The leader has taken the first offers, which have no traces, once this run has ended.
+            with s.app.using_backend(EmbeddedBackend(node)):
+                await s.result(await s.place.call(1))
+                async with httpx.AsyncClient(headers={"traceparent": f"00-{trace:032x}-{1:016x}-01"}) as http:
+                    await s.result((await http.post(f"{url}/commands/place", json={"id": 1})).json()["reply"])
+            await until(lambda: "step fulfil.note" in names())
+
+    def names():
+        return {each.name for each in spans.get_finished_spans() if each.context.trace_id == trace}
+
+    spans, trace = collected(), 0xAF7651916CD43DD8448EB211C80319C
+    asyncio.run(main())
 
 
 def test_runs_beyond_a_workers_room_go_to_the_queue(monkeypatch):

@@ -13,6 +13,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Annotated, Any, Final, cast
+from weakref import WeakKeyDictionary
 
 import msgspec
 from msgspec.structs import replace
@@ -51,6 +52,11 @@ _CATCH_UP_S: Final = 0.1
 
 _FORM_OF_09: Final = 12
 """The `Poll.reads` of release 0.9. Its workers and earlier ones report their release in no other way."""
+
+_PAUSED_KNOWN_S: Final = 0.05
+"""How long a process goes by its last list of paused queues. Asking for each step would load the queue's leader."""
+
+_PAUSED: Final = WeakKeyDictionary[ServiceHandle, tuple[float, set[str]]]()
 
 
 class AwaitJobs(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -151,11 +157,14 @@ async def may_be_paused(node: ServiceHandle, queue: str) -> bool:
     replicas = own.local_replicas if isinstance(own, Node) else []
     if len(replicas) == len(own.partitions):
         return any(cast(JobMachine, each.partition.machine).is_paused(queue) for each in replicas)
-    try:
-        queues = await read(node, messages.ListQueues(), list[messages.QueueView], level=ANY_STALENESS)
-    except (NotAccepted, OutcomeUnknown):
-        return True
-    return any(each.name == queue and each.is_paused for each in queues)
+    now_s = asyncio.get_running_loop().time()
+    if own not in _PAUSED or now_s >= _PAUSED[own][0]:
+        try:
+            queues = await read(node, messages.ListQueues(), list[messages.QueueView], level=ANY_STALENESS)
+        except (NotAccepted, OutcomeUnknown):
+            return True
+        _PAUSED[own] = now_s + _PAUSED_KNOWN_S, {each.name for each in queues if each.is_paused}
+    return queue in _PAUSED[own][1]
 
 
 def check_poll(node: ServiceHandle, poll: Poll) -> None:
