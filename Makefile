@@ -142,7 +142,7 @@ prove-cluster: compile  ## two hours of faults on real nodes: make prove-cluster
 		"--nodes 1 --workers 4 --optimistic"; do \
 		$(BIN)/python -m tests.soak $$shape --for $(or $(SECONDS),600) || exit 1; \
 	done
-	for shape in workers "workers --routed" "nodes --routed" "workers --lone" "nodes --lone" optimistic followers; do \
+	for shape in workers "workers --routed" "nodes --routed" "workers --lone" "nodes --lone" optimistic followers upgrade; do \
 		$(BIN)/python -m tests.linearizable $$shape --for $(or $(SECONDS),120) || exit 1; \
 	done
 	$(BIN)/python -m tests.hosting

@@ -60,17 +60,22 @@ async def send(target, request, deadline_s=30):
 class Callers:
     """Callers with one target each, so a frozen node holds up only its own. None is `app.connect`.
 
-    Each calls one of `IDS`, or a share of more `ids`. Those whose target is `quiet` call rarely.
+    Each calls one of `IDS`, or a share of more `ids`. Those whose target is `quiet` call rarely. No answer is
+    expected from a target that is `absent`.
     """
 
     def __init__(self, targets, random, period_s, lone_clients=None, ids=IDS):
-        self.lone_clients, self.ids, self.quiet = lone_clients, ids, ()
+        self.lone_clients, self.ids, self.quiet, self.absent = lone_clients, ids, (), None
         # A follower only forwards a call with a short deadline.
         self.deadlines_s = [1, 4] if ids is IDS else [1, *[4] * 9]
         self.targets, self.random, self.period_s = targets, random, period_s
         self.histories, self.unknown = {id: [] for id in ids}, {id: [] for id in ids}
         self.answered, self.failures = Counter(), 0
         self.numbers, self.is_stopping = count(), False
+
+    @property
+    def commands(self):
+        return sum(count for (_, path), count in self.answered.items() if path.endswith("command"))
 
     async def run(self):
         async with asyncio.TaskGroup() as tasks:
@@ -149,7 +154,7 @@ class Callers:
         """Wait until each target has answered more calls on each path, and each counter has changed."""
         before = self.answered.copy()
         await self.wait_for_writes()
-        paths = [(each.name, path) for each in self.targets for path in HTTP_PATHS]
+        paths = [(each.name, path) for each in self.targets if each is not self.absent for path in HTTP_PATHS]
         for path in [*paths, *(("", path) for path in CONNECTED_PATHS)]:
             wait = Wait(f"answers on {path}")
             while self.answered[path] < before[path] + 3:

@@ -6,6 +6,7 @@ import signal
 import subprocess
 import sys
 
+from benchmarks import commits
 from ropewalk.cli.launch.launcher import node_engine
 from ropewalk.host.ports import claim_ports
 from ropewalk.http.clients.transport import HttpRequest, service_at
@@ -17,6 +18,7 @@ from tests.preloaded import Forked
 from tests.soak.nodes import kill, valid_attempts, workers_of
 from tests.waiting import Wait, until
 
+PREVIOUS_RELEASE = "d38e3ce4"
 PARTITIONS = 3
 SERVE = "serve", "tests.linearizable.counters:app", "--partitions", str(PARTITIONS)
 
@@ -48,7 +50,9 @@ class Server:
 
 
 class SkewedServer(Server):
-    """A server whose `clock` can be set."""
+    """A server whose `clock` can be set. It starts with the Ropewalk in its `tree`."""
+
+    tree = ROOT
 
     def __init__(self, folder, stack, *words):
         self.clock = clock_skew.ClockFile(folder / f"clock-{len([*folder.glob('clock-*')])}")
@@ -57,7 +61,16 @@ class SkewedServer(Server):
     def start(self):
         command = [sys.executable, "-m", clock_skew.__name__, str(self.clock.path), *self.words]
         with self.log.open("ab") as log:
-            self.process = subprocess.Popen(command, cwd=ROOT, stdout=log, stderr=log)
+            environment = os.environ | {"PYTHONPATH": str(ROOT)}
+            self.process = subprocess.Popen(command, cwd=self.tree, env=environment, stdout=log, stderr=log)
+
+
+class OldServer(SkewedServer):
+    """A server of the previous release."""
+
+    def __init__(self, *arguments):
+        self.tree = commits.tree_of(PREVIOUS_RELEASE)
+        super().__init__(*arguments)
 
 
 async def attempts_at(target):
@@ -164,7 +177,7 @@ class Followers(Nodes):
 
     serve = "serve", "tests.linearizable.eager_counters:app"
     server, can_split, ids = SkewedServer, False, MANY_IDS
-    _killed_attempts = 0
+    running, _killed_attempts = (0, 1, 2), 0
 
     async def kill_leader(self, callers):
         await self._kill(await self._leader(callers), callers)
@@ -176,13 +189,13 @@ class Followers(Nodes):
         for server in self.servers[:3]:
             server.clock.set(callers.random.uniform(-3, 3))
 
-    async def quiet_leader(self, callers, among=(0, 1, 2)):
+    async def quiet_leader(self, callers, among=None):
         """Slow down the callers that would reach the leader."""
-        callers.quiet = None, callers.targets[await self._leader(callers, among)]
+        callers.quiet = None, callers.targets[await self._leader(callers, among or self.running)]
 
     async def valid_attempts(self, callers):
         """Return the number of commands that followers have run, at least."""
-        return self._killed_attempts + sum([await attempts_at(each) for each in callers.targets[:3]])
+        return self._killed_attempts + sum([await attempts_at(callers.targets[each]) for each in self.running])
 
     async def _kill(self, number, callers):
         self._killed_attempts += await attempts_at(callers.targets[number])
@@ -190,3 +203,45 @@ class Followers(Nodes):
         await callers.wait_for_writes()
         await self.quiet_leader(callers, [*{0, 1, 2} - {number}])
         self.servers[number].start()
+
+
+class Upgrade(Followers):
+    """The followers' cluster, which begins on the previous release and is upgraded node by node.
+
+    An old node leads until the last has stopped. Followers may run commands from then on, also before it is back.
+    """
+
+    server = OldServer
+
+    def steps(self):
+        """Return the steps before any follower may run commands, and those after which they must run most."""
+        before = [self.skew_clocks, self.upgrade_follower, self.upgrade_leader]
+        return before, [self.stop_last_old_node, self.start_last_node]
+
+    async def upgrade_follower(self, callers):
+        await self._stop((await self._leader(callers) + 1) % 3, signal.SIGTERM, callers)
+        await self.start_last_node(callers)
+
+    async def upgrade_leader(self, callers):
+        await self._stop(await self._old_leader(callers), signal.SIGKILL, callers)
+        await self.start_last_node(callers)
+
+    async def stop_last_old_node(self, callers):
+        await self._stop(await self._old_leader(callers), signal.SIGTERM, callers)
+
+    async def start_last_node(self, callers):
+        """Start the node that was stopped last, with this release."""
+        [number] = {0, 1, 2} - {*self.running}
+        server = self.servers[number]
+        server.tree = ROOT
+        server.start()
+        await server.wait_healthy()
+        self.running, callers.absent = (0, 1, 2), None
+
+    async def _old_leader(self, callers):
+        return await self._leader(callers, [number for number in range(3) if self.servers[number].tree != ROOT])
+
+    async def _stop(self, number, stop_signal, callers):
+        self.running, callers.absent = [*{0, 1, 2} - {number}], callers.targets[number]
+        self.servers[number].process.send_signal(stop_signal)
+        await asyncio.to_thread(self.servers[number].process.wait)

@@ -9,12 +9,13 @@ from random import Random
 from ropewalk.http.clients.transport import HttpRequest, service_at
 from tests.linearizable.callers import IDS, Callers, patiently, send
 from tests.linearizable.counters import app
-from tests.linearizable.deployments import PARTITIONS, Followers, Nodes, Optimistic, Workers
+from tests.linearizable.deployments import PARTITIONS, Followers, Nodes, Optimistic, Upgrade, Workers
 from tests.linearizable.lone_clients import LoneClients
-from tests.waiting import Wait
+from tests.waiting import Wait, until
 
-SHAPES = {"workers": Workers, "optimistic": Optimistic, "nodes": Nodes, "followers": Followers}
+SHAPES = {"workers": Workers, "optimistic": Optimistic, "nodes": Nodes, "followers": Followers, "upgrade": Upgrade}
 PARTITIONS_MAX = 12
+COMMANDS_A_STEP = 1_500
 
 
 async def record_and_check(folder, shape, *, routed, seed, lone=False, for_s=0, period_s=0.4, report=print):
@@ -35,16 +36,44 @@ async def record_and_check(folder, shape, *, routed, seed, lone=False, for_s=0, 
             await deployment.quiet_leader(callers)
         await callers.wait_for_all_paths()
 
+    async def inject(fault):
+        await callers.wait_for_burst()
+        await fault(callers)
+        await settle()
+        report(f"{fault.__name__}: {callers.answered.total()} calls answered, {callers.failures} failed")
+
+    async def check_share(commands_before, attempts_before=0):
+        # In this order, so that calls which end meanwhile can only lower the share.
+        attempts = await deployment.valid_attempts(callers) - attempts_before
+        commands = callers.commands - commands_before
+        report(f"Followers ran {attempts:.0f} of {commands} commands.")
+        assert attempts > commands / 2
+
+    async def upgrade():
+        """Return the number of commands that were answered before a follower could run any."""
+        before, after = deployment.steps()
+        for step in before:
+            await inject(step)
+        assert not await deployment.valid_attempts(callers)
+        too_early = callers.commands
+        for step in after:
+            await inject(step)
+            commands, attempts = callers.commands, await deployment.valid_attempts(callers)
+            await until(lambda first=commands: callers.commands >= first + COMMANDS_A_STEP, every_s=0.1)
+            await check_share(commands, attempts)
+        return too_early
+
     async with AsyncExitStack() as stack:
         urls = await deployment.start(folder, stack, routed)
         targets = [await stack.enter_async_context(service_at(url)) for url in urls]
         await stack.enter_async_context(app.connect(*urls))
         lone_clients = LoneClients(IDS, urls, stack) if lone else None
         callers = Callers(targets, Random(seed), period_s, lone_clients, deployment.ids)
-        ends_s = time.monotonic() + for_s
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(callers.run())
             await settle()
+            too_early = await upgrade() if isinstance(deployment, Upgrade) else 0
+            ends_s = time.monotonic() + for_s
             while not callers.is_stopping:
                 faults = [deployment.kill_leader, deployment.freeze_leader]
                 faults += [deployment.kill_router] * routed + [split] * (
@@ -53,20 +82,14 @@ async def record_and_check(folder, shape, *, routed, seed, lone=False, for_s=0, 
                 if isinstance(deployment, Followers):
                     faults += [deployment.kill_follower, deployment.skew_clocks]
                 for fault in random.sample(faults, len(faults)):
-                    await callers.wait_for_burst()
-                    await fault(callers)
-                    await settle()
-                    report(f"{fault.__name__}: {callers.answered.total()} calls answered, {callers.failures} failed")
+                    await inject(fault)
                 if isinstance(deployment, Optimistic):
                     await deployment.wait_for_attempts(targets[0])
                 callers.is_stopping = time.monotonic() >= ends_s
         await callers.read_all(targets[0])
         await callers.check()
         if isinstance(deployment, Followers):
-            commands = sum(count for (_, path), count in callers.answered.items() if path.endswith("command"))
-            attempts = await deployment.valid_attempts(callers)
-            report(f"Followers ran {attempts:.0f} of {commands} commands.")
-            assert attempts > commands / 2
+            await check_share(too_early)
     if lone:
         finished, resumed = lone_clients.endings["finish"], lone_clients.endings["resume"]
         report(f"Callers finished {finished} first attempts, and the background threads took over {resumed}.")
