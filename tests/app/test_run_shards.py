@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from random import Random
 from types import SimpleNamespace
-from unittest.mock import PropertyMock, patch
+from unittest.mock import patch
 
 import pytest
 
@@ -26,10 +26,11 @@ from ropewalk.coordination.workflows import client as runs
 from ropewalk.coordination.workflows.state import TIMEOUT_HOLD, State
 from ropewalk.core.codec import encode_value
 from ropewalk.core.pausable import run_to_end
+from ropewalk.core.release_skew import PREVIOUS_RELEASE, RELEASE
 from ropewalk.errors import Rejected
 from ropewalk.http import serving
 from ropewalk.runtime.calls.rpc_server import INSPECTIONS
-from ropewalk.runtime.cluster import Cluster, Placement
+from ropewalk.runtime.cluster import Placement
 from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests import patient_httpx as httpx
@@ -219,7 +220,7 @@ def test_no_shard_opens_for_one_process_one_partition_or_beside_an_older_node(co
         async with cluster(count, partitions) as nodes:
             assert await nodes.burst() == 1
 
-    with patch.object(Cluster, "has_previous_release", PropertyMock(return_value=has_older_node)):
+    with patch.object(run_shards, "PREVIOUS_RELEASE", RELEASE if has_older_node else PREVIOUS_RELEASE):
         run_virtual(main())
 
 
