@@ -145,6 +145,8 @@ async def _round(
             counting = asyncio.to_thread(own[0].leaders_of, load.opens_shards_of)
             leaders, _ = await asyncio.gather(counting, run(0.5 / slow_s))
         setting.tell(f"{shape.processes} {shape.kind}: {leaders} lead a partition for {load.words}")
+        # The work that began before the shards opened still passes partition 0.
+        await run(1 / slow_s)
     # The first checkpoint stores what came before, and the second as many calls as are measured.
     clock.request_checkpoints()
     await run(0.4)
