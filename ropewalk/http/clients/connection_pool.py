@@ -125,8 +125,11 @@ class ConnectionPool:
                 return self._idle.pop(place).http
         return self.open()
 
-    def borrow(self, worker: WorkerId | None, *, discovers: bool) -> PlainClient | None:
-        """Return the connection that `take` would give a repeatable request, if it is open and portable."""
+    def borrow(self, worker: WorkerId | None, *, discovers: bool, trusted_s: float = 0.0) -> PlainClient | None:
+        """Return the connection that `take` would give a repeatable request, if it is open and portable.
+
+        One that has answered within `trusted_s` counts as open, without a system call.
+        """
         with self._lock:
             place = None if worker is None else self._place_of(worker)
             if place is None and not (discovers and self.may_discover()):
@@ -136,8 +139,9 @@ class ConnectionPool:
             if not http.is_portable or http.cookies:
                 # Only `request` sends cookies.
                 return None
+            idle_s = self.now_s() - self._idle[place].answered_at_s
             del self._idle[place]
-        if http.check_reusable():
+        if http.is_reusable if idle_s < trusted_s else http.check_reusable():
             return http
         http.close()
         return None

@@ -21,6 +21,9 @@ from ropewalk.runtime.service.operations import TOKEN
 _REPEATS_MAX: Final = 16
 """Reads between two ordinary attempts. The search for a server's workers is delayed by as many."""
 
+_TRUSTED_S: Final = 0.001
+"""A server hardly ever closes a connection so soon after its answer, and then a read is just sent again."""
+
 _KINDS_MAX: Final = 1_024
 _OK: Final = int(HTTPStatus.OK)
 _TOKEN: Final = TOKEN.lower().encode()
@@ -62,7 +65,7 @@ class RepeatedReads:
         if known is None or self._repeats_left <= 0:
             return None
         pool = known.pool
-        if (http := pool.borrow(None, discovers=False)) is None:
+        if (http := pool.borrow(None, discovers=False, trusted_s=_TRUSTED_S)) is None:
             return None
         self._repeats_left -= 1
         began_s = pool.now_s()
