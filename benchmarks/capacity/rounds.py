@@ -18,6 +18,7 @@ from benchmarks.capacity.shapes import POLL_S, Deployment, Shape, deploy
 from benchmarks.capacity.slow_clock import SlowClock
 from benchmarks.measures import PROCESSOR, Setting
 from benchmarks.processes import children_of, processor_s
+from benchmarks.serving import ROOT
 from ropewalk.host.open_files import raise_open_files
 
 _CONTROLS = 2
@@ -25,6 +26,8 @@ _DRAIN_MAX_S = 120
 
 _SPREAD_MAX_S = 20
 """How long a load may take on the slow clock to give each process a shard. It is then measured in any case."""
+
+_SPREAD_USUAL_S = 3
 
 
 class Capacity(NamedTuple):
@@ -147,6 +150,9 @@ async def _round(
         setting.tell(f"{shape.processes} {shape.kind}: {leaders} lead a partition for {load.words}")
         # The work that began before the shards opened still passes partition 0.
         await run(1 / slow_s)
+    elif load.opens_shards_of and shape.tree != ROOT:
+        # A job or run costs less in the first seconds, so a release that is compared gets a similar warm-up.
+        await run(_SPREAD_USUAL_S / slow_s)
     # The first checkpoint stores what came before, and the second as many calls as are measured.
     clock.request_checkpoints()
     await run(0.4)
