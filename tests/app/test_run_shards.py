@@ -7,11 +7,12 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from random import Random
 from types import SimpleNamespace
-from unittest.mock import patch
+from unittest.mock import AsyncMock, patch
 
 import pytest
 
 from ropewalk import App, Flow, Refuse, open_engine, open_node, this_step
+from ropewalk.app.data_tools.link import commit_pruning
 from ropewalk.app.database.transactions.step_replies import Run
 from ropewalk.app.node.background import run_shards
 from ropewalk.app.node.background.reply_sweep import _finished_among
@@ -21,7 +22,7 @@ from ropewalk.app.node.preflight.cluster import AppDeployRules
 from ropewalk.coordination.jobs import client as queues
 from ropewalk.coordination.jobs import messages as jobs
 from ropewalk.coordination.jobs.releases import can_read
-from ropewalk.coordination.jobs.shard_marks import shard_of, unmarked
+from ropewalk.coordination.jobs.shard_marks import marked, shard_of, unmarked
 from ropewalk.coordination.workflows import client as runs
 from ropewalk.coordination.workflows.state import TIMEOUT_HOLD, State
 from ropewalk.core.codec import encode_value
@@ -448,6 +449,24 @@ def test_the_replies_to_the_steps_of_an_unfinished_run_in_a_shard_are_kept():
             await asyncio.sleep(1)
             waiting, done = (Run("shop", unmarked(each), is_workflow=True) for each in ids)
             assert await _finished_among(s.node, [waiting, done]) == {done}
+
+    run_virtual(main())
+
+
+def test_once_in_keeps_the_rows_of_a_lost_run_while_its_repeat_is_unfinished_in_another_shard():
+    async def main():
+        async with sharded_node(new_log()) as s:
+            waiting, done = await s.place.call(1, "waits"), await s.place.call(2)
+            await asyncio.sleep(1)
+            rows = [
+                (b"no shard", unmarked(waiting), 0, True),
+                (b"another shard", marked(unmarked(waiting), shard_of(waiting) % 3 + 1), 0, True),
+                (b"another run", unmarked(waiting), 7, True),
+                (b"ended", unmarked(done), 0, True),
+            ]
+            database = SimpleNamespace(run=AsyncMock(return_value=rows))
+            await commit_pruning._check_page(database, "commits", s.node)
+            assert {*database.run.call_args.kwargs["ended"]} == {b"another run", b"ended"}
 
     run_virtual(main())
 

@@ -11,6 +11,7 @@ Checked by: tests/app/node/once_in/test_nodes.py
 
 import asyncio
 import logging
+from collections.abc import Mapping
 from typing import Final, cast
 
 from ropewalk.app.callables.calls.outbox_writers import link_schema
@@ -19,11 +20,12 @@ from ropewalk.app.data_tools.link.database import LinkedDatabase, open_database
 from ropewalk.app.node.background.link_progress import RelayProgress
 from ropewalk.coordination.jobs.client import read
 from ropewalk.coordination.jobs.messages import GetJob, JobState, JobView
+from ropewalk.coordination.jobs.shard_marks import unmarked
 from ropewalk.coordination.workflows.client import SUFFIX
-from ropewalk.coordination.workflows.messages import GetJournal, JournalPage
+from ropewalk.coordination.workflows.messages import FindUnfinishedRuns, GetJournal, JournalPage
 from ropewalk.errors import RopewalkError, sentence
 from ropewalk.host.tasks import open_tasks
-from ropewalk.http.companions import ask_as, companion_of
+from ropewalk.http.companions import ask_as, companion_of, list_all
 from ropewalk.runtime.node.node import Node
 
 LOG = logging.getLogger("ropewalk")
@@ -74,6 +76,8 @@ async def _check_page(database: LinkedDatabase, table: str, node: Node) -> bool:
         }
     if rows:
         retryable = [id_ for id_, each in answers.items() if each.result()]
+        gone = {id_: (run, incarnation) for id_, run, incarnation, is_workflow in rows if is_workflow}
+        retryable += await _repeated_elsewhere(node, {id_: gone[id_] for id_ in gone.keys() - retryable})
         await database.run(_SETTLE.format(table=table), retryable=retryable, ended=[*answers.keys() - retryable])
     return len(rows) == _PAGE_ROWS
 
@@ -94,6 +98,19 @@ async def _can_run_continue(node: Node, id_: str, incarnation: int) -> bool:
     run = await ask_as(journal, GetJournal(id_, after=_PAST_ALL_ENTRIES), JournalPage | None)
     # An operator can retry an ended run for as long as it is kept.
     return run is not None and _may_be_same(incarnation, run.incarnation)
+
+
+async def _repeated_elsewhere(node: Node, rows: Mapping[bytes, tuple[str, int]]) -> list[bytes]:
+    """Return the rows whose run is unfinished in another shard. After a restore, it has the rows of the lost one."""
+    if not rows or len((journal := companion_of(node, SUFFIX, made_by="with_workflows")).partitions) == 1:
+        return []
+    query = FindUnfinishedRuns([*{unmarked(run) for run, _ in rows.values()}])
+    found = await list_all(journal, query, tuple[str, int])
+    return [
+        id_
+        for id_, (run, stored) in rows.items()
+        if any(other == unmarked(run) and _may_be_same(stored, current) for other, current in found)
+    ]
 
 
 def _may_be_same(stored: int, current: int | None) -> bool:
