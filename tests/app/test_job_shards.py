@@ -182,7 +182,8 @@ def test_a_node_runs_no_more_jobs_at_once_with_a_shard_and_starts_urgent_ones_fi
         for each in [urgent.id, *ids]:
             await m.send.run_with_id(each).result()
         assert cluster.log.most_running == 3 * CONCURRENCY
-        assert [*cluster.log.begun].index(urgent.id) == 30 + 3 * CONCURRENCY
+        # Of the 400 that wait, other nodes may begin a few while its lease is on the way to one.
+        assert [*cluster.log.begun].index(urgent.id) - (30 + 3 * CONCURRENCY) in range(10)
 
     on_a_sharded_cluster(test)
 
