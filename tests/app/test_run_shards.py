@@ -367,6 +367,17 @@ def test_an_id_of_a_shard_that_does_not_exist_is_unknown():
     run_virtual(main())
 
 
+def test_an_operator_can_start_a_run_only_in_a_shard_that_exists():
+    async def main():
+        async with sharded_node(new_log()) as s:
+            with pytest.raises(Rejected, match="names a shard that doesn't exist"):
+                await runs.start(s.node, "deliver", {"id": 1}, id_=f"deliver~=9:{'a' * 32}")
+            await runs.start(s.node, "deliver", {"id": 1}, id_=(id_ := f"deliver~=2:{'a' * 32}"))
+            assert await s.deliver.run_with_id(id_).result() == "shipped"
+
+    run_virtual(main())
+
+
 def test_children_and_jobs_end_in_their_runs_shard():
     async def main():
         async with sharded_node(new_log()) as s:

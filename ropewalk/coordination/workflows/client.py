@@ -15,6 +15,7 @@ from typing import Final, Literal, cast
 
 import msgspec
 
+from ropewalk.coordination.jobs.shard_marks import shard_of, unmarked
 from ropewalk.coordination.run_client import RunClient
 from ropewalk.coordination.workflows.incidents import PAGE_MAX, first_page
 from ropewalk.coordination.workflows.limits import RUNS_PAGE_MAX
@@ -43,7 +44,7 @@ from ropewalk.core.codec import checksum, encode_value
 from ropewalk.core.limits import DEADLINE_DEFAULT_S
 from ropewalk.core.machine import NO_ID
 from ropewalk.core.old_marks import without_type_stamp
-from ropewalk.errors import invalid
+from ropewalk.errors import Rejected, invalid
 from ropewalk.http.companions import ANYBODY, ask_as, call_companion, list_all, list_by_id, locate, not_refused
 from ropewalk.http.endpoints import CallOptions
 from ropewalk.http.problems import Problem
@@ -88,6 +89,9 @@ async def submit_start(
     """Start a run on the terms that the node's code declares."""
     service, name = getattr(node, "service", None), command.workflow
     if service and isinstance(name, str) and (terms := RUN_TERMS.of(service).get(name)):
+        if isinstance(command.id, str) and shard_of(command.id) and not await locate(_RUNS.companion(node), command):
+            # In partition 0, the run would be lost once that shard opens.
+            raise Rejected(f"The id {command.id!r} names a shard that doesn't exist. Use {unmarked(command.id)!r}.")
         command = msgspec.structs.replace(
             command, terms=terms if is_keyed else RunTerms(terms.version, queued=terms.queued)
         )
