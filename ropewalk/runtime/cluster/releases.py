@@ -43,7 +43,7 @@ class AppRelease(msgspec.Struct, frozen=True):
     - `promoted_ns`: the release counts as started then, since the lead was moved to it.
     - `is_pinned`: an operator has moved the lead, so traffic doesn't move it back.
     - `displaces`: the schema from which traffic has moved the lead back.
-    - `busy_periods`: a count that grows while commands arrive here during an overlap.
+    - `busy_periods`: a count that grows while commands arrive here during an overlap. None in other processes.
     - `is_claiming`: a call waits here until the release leads.
     - `has_led`: this process has seen its release lead.
     - `queues`: the queues whose jobs it runs.
@@ -61,7 +61,7 @@ class AppRelease(msgspec.Struct, frozen=True):
     queues: Sequence[str] = ()
     is_pinned: bool = False
     displaces: str = ""
-    busy_periods: int = 0
+    busy_periods: int | None = None
 
     @property
     def precedence(self) -> int:
@@ -199,9 +199,11 @@ class Releases:
     @property
     def newer_traffic(self) -> Mapping[str, int] | None:
         """The `busy_periods` of the newer releases' processes, or None if traffic can't take the lead from them."""
-        if not self.is_superseded or self._last_promoted(self.newest_leading).is_pinned:
+        newer = {name: each for name, each in self._releases.items() if self._is_newer(each.schema)}
+        periods = {name: each.busy_periods for name, each in newer.items() if each.busy_periods is not None}
+        if not self.is_superseded or len(periods) < len(newer) or self._last_promoted(self.newest_leading).is_pinned:
             return None
-        return {name: each.busy_periods for name, each in self._releases.items() if self._is_newer(each.schema)}
+        return periods
 
     @property
     def is_displaced(self) -> bool:

@@ -454,5 +454,5 @@ class Rollout:
     @property
     def _roles(self) -> object:
         """A value that changes when a local replica has news for the rules."""
-        release = replace(self.release, busy_periods=0)
+        release = replace(self.release, busy_periods=None)
         return release, [(each.partition.term, each.leads, each.is_leaderless) for each in self._all_replicas]
