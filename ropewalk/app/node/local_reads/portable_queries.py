@@ -32,6 +32,12 @@ from ropewalk.runtime.determinism.code_fingerprint import CONSTANTS, code_finger
 
 _STATELESS_PACKAGES: Final = ("ropewalk", "typing")
 
+_LOOKUPS: Final = frozenset({"getattr", "globals", "hasattr", "open", "vars"})
+"""The built-in functions that reach a variable or a file which no name in the code shows."""
+
+_HOOK_NAMES: Final = ("default_factory", "factory", "func")
+"""The attributes in which Pydantic and msgspec keep a field's factory, validator or serializer."""
+
 _WRAPPERS_MAX: Final = 8
 
 _Binding = tuple[Callable[[], object], object]
@@ -46,18 +52,24 @@ class PortableQueries:
     """
 
     def __init__(self, code: Registry, packages: list[str]) -> None:
-        inspection, tables, queries = _Inspection(), table_definitions(code), {}
+        inspection, tables, queries = _Inspection(), _with_hooks(table_definitions(code)), {}
         if inspection.admits(tables):
             for name, each in code.queries.items():
                 # A time limit would need a signal handler in the caller's process.
-                if each.timeout_s is None and inspection.admits(each.function):
-                    queries[name] = each.function, each.needs, dict(each.owner)
+                if each.timeout_s is None and inspection.admits(functions := _with_hooks(each.function)):
+                    queries[name] = functions, each.needs, dict(each.owner)
         self.names = {*queries}
         self._variables = [variable for variable, _ in inspection.bindings.values()]
         self._values = [value for _, value in inspection.bindings.values()]
+        # A fingerprint of the code alone lacks private attributes, and those of functions and of libraries' modules.
+        constants = sorted(
+            (name, code_fingerprint(value))
+            for (_, name), (_, value) in inspection.bindings.items()
+            if isinstance(value, (*CONSTANTS, tuple, frozenset))
+        )
         release = RELEASE, os.environ.get(RELEASE_VARIABLE), sys.version, sys.flags.optimize, packages
         self.fingerprint = code_fingerprint(
-            queries, tables if queries else (), code.chain.number, _settings(), release
+            queries, tables if queries else (), constants, code.chain.number, _settings(), release
         )
 
     @property
@@ -71,6 +83,17 @@ def _settings() -> tuple[object, ...]:
     numbers = decimal.getcontext()
     traps = [each.__name__ for each, is_set in numbers.traps.items() if is_set]
     return time.tzname, time.timezone, locale.setlocale(locale.LC_ALL), numbers.prec, numbers.rounding, traps
+
+
+def _with_hooks(root: object) -> list[object]:
+    """Return an object, and the functions that the fields of its classes call."""
+    roots = [root]
+    for each in roots:
+        for value, _ in reached_objects(each):
+            if type(value).__module__.startswith(("pydantic.", "sqlmodel.", "msgspec.")):
+                hooks = [getattr(value, name, None) for name in _HOOK_NAMES]
+                roots += [hook for hook in hooks if isinstance(hook, FunctionType) and hook not in roots]
+    return roots
 
 
 class _Inspection:
@@ -104,10 +127,15 @@ class _Inspection:
         # What it imports is unknown before it runs.
         if [*_operands(function.__code__, "IMPORT_NAME")]:
             return False
+        if not _LOOKUPS.isdisjoint(_operands(function.__code__, "LOAD_GLOBAL")):
+            return False
         values = [*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()]
         for cell in function.__closure__ or ():
             self._candidates[id(cell), ""] = partial(_content_of, cell), (value := _content_of(cell))
             values.append(value)
+        # A fingerprint looks into a module only by a global name.
+        if any(type(each) is ModuleType for each in values):
+            return False
         seen = set[int]()
         return self._admits_module(function.__globals__, names, seen) and self._are_constant(values, names, seen)
 

@@ -9,12 +9,13 @@ from datetime import UTC, datetime
 from decimal import Decimal
 from functools import cache
 from os import getenv
-from types import SimpleNamespace
-from typing import ClassVar
+from types import ModuleType, SimpleNamespace
+from typing import Annotated, ClassVar
 from zoneinfo import ZoneInfo
 
+import msgspec
 import pytest
-from pydantic import BaseModel
+from pydantic import AfterValidator, BaseModel, Field
 
 from ropewalk import App
 from ropewalk.app.node.local_reads.portable_queries import PortableQueries
@@ -54,6 +55,7 @@ class Price(BaseModel):
 
 class Limits:
     SEATS = 4
+    _MARGIN = 1
     BY_SHOP: ClassVar = {"a": 1}
 
 
@@ -71,6 +73,13 @@ def cached() -> str:
 
 def helper() -> str:
     return os.environ["CURRENCY"]
+
+
+def scaled() -> None:
+    pass
+
+
+scaled.margin = 1
 
 
 def test_only_queries_on_tables_and_constants_are_portable():
@@ -158,3 +167,63 @@ def test_an_assignment_from_outside_is_noticed(name, monkeypatch):
 
 def test_a_fingerprint_tells_time_zones_apart():
     assert code_fingerprint(BERLIN) != code_fingerprint(ZoneInfo("Europe/Paris"))
+
+
+@pytest.mark.parametrize("name", ["Limits._MARGIN", "scaled.margin", "math.tau"])
+def test_each_constant_that_a_query_names_is_in_the_fingerprint(name, monkeypatch):
+    app = App("shop")
+
+    @app.query
+    def margin() -> float:
+        return Limits._MARGIN * math.tau * scaled.margin
+
+    fingerprints = set()
+    for value in 7, 7, 8:
+        monkeypatch.setattr(f"{__name__}.{name}", value)
+        portable = PortableQueries(app.code, [])
+        assert portable.names == {"margin"}
+        fingerprints.add(portable.fingerprint)
+    assert len(fingerprints) == 2
+
+
+def test_a_query_that_reaches_settings_without_naming_them_stays_on_the_node():
+    app, config = App("shop"), ModuleType("config")
+    config.currency = helper
+
+    class Made(BaseModel):
+        currency: str = Field(default_factory=helper)
+
+    class Converted(BaseModel):
+        price: Annotated[int, AfterValidator(lambda price: price * PRICES["tea"])]
+
+    class Packed(msgspec.Struct):
+        currency: str = msgspec.field(default_factory=helper)
+
+    class Plain(BaseModel):
+        id: Annotated[str, AfterValidator(lambda id: id.strip())] = Field(default_factory=str)
+
+    @app.query
+    def by_text() -> float:
+        return getattr(math, "margin", 1)
+
+    @app.query
+    def by_closure() -> str:
+        return config.currency()
+
+    @app.query
+    def by_factory() -> Made:
+        return Made()
+
+    @app.query
+    def by_struct_factory() -> Packed:
+        return Packed()
+
+    @app.query
+    def by_validator() -> Converted:
+        return Converted(price=1)
+
+    @app.query
+    def plain() -> Plain:
+        return Plain()
+
+    assert PortableQueries(app.code, []).names == {"plain"}
