@@ -2,8 +2,8 @@
 
 A command takes effect once, but its function may run several times.
 
-Begin with `application`. It, `testing`, `assembly` and `embedding` are the entry points. Below them are five layers,
-and `errors`. Imports point down, which a contract in pyproject.toml checks.
+Begin with `application`. It, `definitions`, `testing`, `assembly` and `embedding` are the entry points. Below them
+are five layers, and `errors`. Imports point down, which a contract in pyproject.toml checks.
 
 data_tools       move data in and out, and show it
 node             does the I/O around the state machine

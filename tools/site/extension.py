@@ -18,6 +18,7 @@ from typing import Any, Final
 from sphinx.application import Sphinx
 from sphinx.pycode import ModuleAnalyzer
 
+from ropewalk.app.definitions import AppDefinitions
 from ropewalk.core.lsm.store_reader import StoreReader
 from ropewalk.exports import export_sources
 from tools.reference.pages import site_pages
@@ -184,8 +185,8 @@ def _class_entry(full_name: str, kind: type) -> str:
         # A struct evaluates its annotations, of which some may be imported only for type checkers.
         fields = ", ".join(getattr(kind, "__struct_fields__", ()))
         return _entry(f"py:class:: {kind.__name__}({fields})", (inspect.getdoc(kind) or "").splitlines())
-    # A base class that exists only to be compiled has no entry of its own.
-    inherited = "   :inherited-members:\n" if issubclass(kind, StoreReader) else ""
+    # These base classes have no entries of their own.
+    inherited = "   :inherited-members:\n" if issubclass(kind, StoreReader | AppDefinitions) else ""
     return f".. autoclass:: {full_name}\n   :members:\n{inherited}"
 
 
