@@ -19,12 +19,12 @@ import asyncio
 import logging
 import math
 from collections.abc import Callable, Mapping
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import nullcontext
 from contextvars import copy_context
 from copy import deepcopy
 from functools import partial
 from time import perf_counter
-from typing import Any, Final, Protocol, cast
+from typing import Any, Final, cast
 
 import msgspec
 
@@ -51,6 +51,7 @@ from ropewalk.coordination.workflows.flow import (
     WorkflowUsageError,
     function_name,
 )
+from ropewalk.coordination.workflows.journal_port import Journal
 from ropewalk.coordination.workflows.key_history import key_prefix
 from ropewalk.coordination.workflows.large_values import SMALL_BYTES_MAX, total_problem
 from ropewalk.coordination.workflows.limits import FAILURES_MAX, WORDS_CHARS_MAX
@@ -60,7 +61,6 @@ from ropewalk.coordination.workflows.messages import (
     JournalPage,
     Note,
     Parked,
-    Refused,
     decode_activation,
     failed_times,
     job_id,
@@ -139,72 +139,6 @@ _NO_FAILURES: Final = Failures()
 _PAUSING: Final = (What.PAUSED, What.RESUMED, What.CANCELLED)
 _RESUMING: Final = (What.RESUMED, What.RETRIED)
 _UNDER_WAY: Final = (State.RUNNING, State.PAUSED, State.COMPENSATING)
-
-
-class Journal(Protocol):
-    """An activation's access to the journals. `name` is the name of the service that stores them."""
-
-    name: str
-
-    async def read(self, query: GetJournal) -> JournalPage | None:
-        """Return a page of a journal, which includes all entries that were written before this call."""
-        ...
-
-    def replay_slots(self, id_: str) -> asyncio.Semaphore:
-        """Return the limit that a run shares with others while it reads and replays more than one page."""
-        ...
-
-    def add(self, note: Note, then: Callable[[int], None], on_invalid: Callable[[Rejected], None]) -> None:
-        """Write a note after all earlier ones. `then` gets its entry number, or 0 if it is refused.
-
-        If the note itself can't be stored, `on_invalid` gets the error instead.
-        """
-        ...
-
-    def watching(self, id_: str, notify: Callable[[], None]) -> AbstractContextManager[object]:
-        """Call `notify` when others may have added an entry to a run's journal since it was read."""
-        ...
-
-    async def until_archived(self, id_: str, *, only_probes: bool) -> float:
-        """Return 0 once the archive has a run's journal so far, or if it works and the caller `only_probes`.
-
-        If it has stopped, return the seconds after which to ask again.
-        """
-        ...
-
-
-class DirectJournal:
-    """A `Journal` for tests, on functions that apply an encoded command or query to a run's partition at once."""
-
-    def __init__(
-        self, write: Callable[[str, bytes], bytes], read: Callable[[str, bytes], bytes], name: str = "workflows"
-    ) -> None:
-        self._write, self._read, self.name = write, read, name
-
-    async def read(self, query: GetJournal) -> JournalPage | None:
-        """Return a page of a journal."""
-        return cast(JournalPage | None, decode_value(self._read(query.id, encode_value(query)), JournalPage | None))
-
-    def replay_slots(self, id_: str) -> asyncio.Semaphore:
-        """Return a free slot: a read here never lets another run begin."""
-        del id_
-        return asyncio.Semaphore()
-
-    def add(self, note: Note, then: Callable[[int], None], on_invalid: Callable[[Rejected], None]) -> None:
-        """Write a note, and pass its entry number to `then`. Any error is raised."""
-        del on_invalid
-        reply = decode_value(self._write(note.id, encode_value(note)), int | Refused)
-        then(reply if isinstance(reply, int) else 0)
-
-    def watching(self, id_: str, notify: Callable[[], None]) -> AbstractContextManager[object]:
-        """Watch nothing: the entries of others are found with the next note, or by the next activation."""
-        del id_, notify
-        return nullcontext()
-
-    async def until_archived(self, id_: str, *, only_probes: bool) -> float:
-        """Return 0: tests have no archive."""
-        del id_, only_probes
-        return 0.0
 
 
 async def activate(

@@ -43,8 +43,9 @@ from ropewalk.coordination.jobs.releases import ACTIVATION_FORM
 from ropewalk.coordination.jobs.schedules import next_due_ns, plan
 from ropewalk.coordination.jobs.worker import definition_of, failure_of, rejection_of, report_of
 from ropewalk.coordination.workflows import repeated_starts
-from ropewalk.coordination.workflows.activation import DirectJournal, activate
+from ropewalk.coordination.workflows.activation import activate
 from ropewalk.coordination.workflows.dropped_runs import UNDER_WAY, change_for
+from ropewalk.coordination.workflows.journal_port import DirectJournal
 from ropewalk.coordination.workflows.messages import (
     Answer,
     GetRun,
