@@ -4,10 +4,10 @@ from pathlib import Path
 from typing import Any
 
 import ropewalk
-from ropewalk.app import Page
+from ropewalk.app import Encoded, Page
 from ropewalk.app.database.evolution.stamps import modules_of
 from ropewalk.app.database.rows.codec import RowCodec
-from ropewalk.app.database.rows.records import class_of_tag
+from ropewalk.app.database.rows.serialization.records import class_of_tag
 from ropewalk.http.openapi import _short_names
 from ropewalk.moves import MOVES, stored_path
 from ropewalk.runtime import Node
@@ -39,3 +39,8 @@ def test_a_module_that_became_a_folder_keeps_its_path_of_0_9() -> None:
     assert stored_path(Node.__module__) == "ropewalk.runtime.node"
     assert class_of_tag("ropewalk.runtime.node:Node") is Node
     assert class_of_tag("ropewalk.storage.read_levels:AtLeast") is ropewalk.AtLeast
+
+
+def test_a_module_that_has_moved_twice_keeps_its_first_path() -> None:
+    assert stored_path(Encoded.__module__) == "ropewalk.app.rows.encodings"
+    assert class_of_tag("ropewalk.app.rows.encodings:Encoded") is Encoded

@@ -24,8 +24,8 @@ if TYPE_CHECKING:
     from ropewalk.app.callables.streams import StreamItem
     from ropewalk.app.callables.workflows import Workflow, WorkflowRun
     from ropewalk.app.database.evolution.chain import Migration
-    from ropewalk.app.database.rows.encodings import Encoded
-    from ropewalk.app.database.rows.stored import Stored
+    from ropewalk.app.database.rows.arguments.stored import Stored
+    from ropewalk.app.database.rows.serialization.encodings import Encoded
     from ropewalk.app.database.transactions.history import Version
     from ropewalk.app.database.transactions.hits import Hit
     from ropewalk.app.database.transactions.range_totals import GroupTotal

@@ -29,9 +29,13 @@ from ropewalk.app.database.evolution.secret_defaults import refuse_secret_defaul
 from ropewalk.app.database.evolution.typed import parameters_of
 from ropewalk.app.database.limits import HISTORY_DAYS_MAX
 from ropewalk.app.database.rows.codec import RowCodec
-from ropewalk.app.database.rows.declared_hooks import check_hooks_are_declared
+from ropewalk.app.database.rows.constraints.declared_hooks import check_hooks_are_declared
+from ropewalk.app.database.rows.constraints.sql_constraints import (
+    check_sql_constraints,
+    primary_key,
+    update_implied_indexes,
+)
 from ropewalk.app.database.rows.definitions import TableDefinition
-from ropewalk.app.database.rows.sql_constraints import check_sql_constraints, primary_key, update_implied_indexes
 from ropewalk.app.database.store.keys import field_names
 from ropewalk.app.database.transactions import queue
 from ropewalk.app.database.transactions.table_options import (

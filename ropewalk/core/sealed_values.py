@@ -1,4 +1,4 @@
-"""What the layers below an app know of a value with encoded fields: see `ropewalk.app.database.rows.sealed_values`.
+"""What the layers below an app know of a value with encoded fields: see `sealed_values`.
 
 Pure:       no I/O, clock or randomness.
 """

@@ -7,7 +7,7 @@ import pytest
 
 from ropewalk import App, Flow, Refuse
 from ropewalk.app.database.messages import Call
-from ropewalk.app.database.rows.ignored import warn_once
+from ropewalk.app.database.rows.models.ignored import warn_once
 from ropewalk.app.database.transactions import queue
 from ropewalk.app.database.transactions.transaction import current
 from ropewalk.errors import NotAccepted

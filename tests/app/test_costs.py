@@ -10,7 +10,7 @@ import pytest
 
 from ropewalk import App, Refuse
 from ropewalk.app import AppUsageError
-from ropewalk.app.database.rows.row_tracking import TrackedRow, held_rows
+from ropewalk.app.database.rows.changes.row_tracking import TrackedRow, held_rows
 from ropewalk.errors import Failed
 from tests.app.bank import KINDS, row_type
 

@@ -19,8 +19,8 @@ from ropewalk import App, Flow, Refuse, this_step
 from ropewalk.app.callables.calls.functions import Options
 from ropewalk.app.callables.jobs import step_result
 from ropewalk.app.database.messages import Call
-from ropewalk.app.database.rows.fingerprints import field_order
-from ropewalk.app.database.rows.forms import contents
+from ropewalk.app.database.rows.models.forms import contents
+from ropewalk.app.database.rows.tables.fingerprints import field_order
 from ropewalk.app.database.store.schema import decode_schema
 from ropewalk.app.errors import AppUsageError
 from ropewalk.app.state_machine.deploys import migrations

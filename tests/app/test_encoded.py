@@ -32,7 +32,7 @@ from pydantic import (
 from ropewalk import App, Flow, Refuse
 from ropewalk.app import AppUsageError, Encoded
 from ropewalk.app.database.rows.codec import RowCodec
-from ropewalk.app.database.rows.encodings import EncodingError
+from ropewalk.app.database.rows.serialization.encodings import EncodingError
 from ropewalk.app.node.background import steps
 from ropewalk.errors import Rejected
 

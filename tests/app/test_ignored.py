@@ -10,7 +10,7 @@ from pydantic import AfterValidator, BaseModel
 from ropewalk import App, Refuse
 from ropewalk.app import AppUsageError, Stored
 from ropewalk.app.database.rows.codec import RowCodec
-from ropewalk.app.database.rows.ignored import warn_once
+from ropewalk.app.database.rows.models.ignored import warn_once
 from tests.app.test_deploys import machine_of, version
 from tests.app.test_row_types import class_of
 from tests.app.test_value_origins import returned

@@ -7,7 +7,7 @@ import pytest
 from click.testing import CliRunner
 
 from ropewalk.app.data_tools.imports.row_files import RowReader
-from ropewalk.app.database.rows.cells import Notation
+from ropewalk.app.database.rows.arguments.cells import Notation
 from ropewalk.app.node.serving.batches import _described
 from ropewalk.cli.main import main
 from ropewalk.errors import Rejected

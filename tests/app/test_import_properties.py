@@ -17,7 +17,7 @@ from ropewalk.app.data_tools.cli.row_input import read_file
 from ropewalk.app.data_tools.exports.copies import AppCopy
 from ropewalk.app.data_tools.exports.export import tables_of, write_csv, write_json_lines
 from ropewalk.app.data_tools.imports.row_files import RowReader
-from ropewalk.app.database.rows.cells import Notation
+from ropewalk.app.database.rows.arguments.cells import Notation
 from ropewalk.app.node.serving.batches import _described
 
 PIECES = [

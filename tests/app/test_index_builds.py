@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from ropewalk import App, Refuse
-from ropewalk.app.database.rows.behaviors import behavior_of
+from ropewalk.app.database.rows.functions.behaviors import behavior_of
 from ropewalk.app.state_machine.deploys import index_build, migrations
 from ropewalk.app.state_machine.spanning_commands import backfill
 from ropewalk.errors import NotAccepted

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from ropewalk import Refuse
-from ropewalk.app.database.rows.behaviors import behavior_of, index_behavior
+from ropewalk.app.database.rows.functions.behaviors import behavior_of, index_behavior
 from tests.app.test_deploys import machine_of, version
 
 LOG = logging.getLogger(__name__)

@@ -17,7 +17,7 @@ from ropewalk.app import Migration
 from ropewalk.app.data_tools.exports.copies import AppCopy
 from ropewalk.app.data_tools.exports.export import tables_of
 from ropewalk.app.database.key_placement.placement import owner_of
-from ropewalk.app.database.rows.missing_values import completer
+from ropewalk.app.database.rows.tables.missing_values import completer
 from ropewalk.app.database.store.keys import END, encode_key
 from ropewalk.app.database.store.schema import prefix_of
 from ropewalk.app.state_machine.deploys import migrations

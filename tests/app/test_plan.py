@@ -14,7 +14,7 @@ from pydantic import BaseModel
 
 from ropewalk import App, Refuse
 from ropewalk.app import AppUsageError
-from ropewalk.app.database.rows.index_inputs import fields_read
+from ropewalk.app.database.rows.functions.index_inputs import fields_read
 from ropewalk.app.database.transactions.transaction import current
 from ropewalk.errors import Failed
 from tests.app.bank import KINDS, row_type

@@ -12,10 +12,10 @@ import pytest
 from pydantic import UUID4, AfterValidator, AwareDatetime, BaseModel, ConfigDict, Field, TypeAdapter, create_model
 
 from ropewalk import App, Refuse
+from ropewalk.app.database.rows.arguments.codecs import INVALID
 from ropewalk.app.database.rows.codec import RowCodec
-from ropewalk.app.database.rows.codecs import INVALID
-from ropewalk.app.database.rows.forms import same
-from ropewalk.app.database.rows.plan import TablePlan
+from ropewalk.app.database.rows.models.forms import same
+from ropewalk.app.database.rows.tables.plan import TablePlan
 from tests.app import seeded_calls
 from tests.app.bank import KINDS, row_type
 

@@ -8,7 +8,7 @@ from pydantic_core import core_schema
 
 from ropewalk import App
 from ropewalk.app import AppUsageError
-from ropewalk.app.database.rows.pydantic_forms import check_form, reads_other_fields
+from ropewalk.app.database.rows.models.pydantic_forms import check_form, reads_other_fields
 
 
 @pytest.mark.parametrize("is_nested", [False, True])

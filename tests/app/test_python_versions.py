@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from types import ModuleType
 
 from ropewalk import App
-from ropewalk.app.database.rows.fingerprints import class_names
+from ropewalk.app.database.rows.tables.fingerprints import class_names
 from ropewalk.runtime.determinism.code_fingerprint import code_fingerprint
 
 LATE_NAMES = """

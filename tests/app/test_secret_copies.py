@@ -18,7 +18,7 @@ from cryptography.fernet import Fernet, MultiFernet
 
 from ropewalk import App, Flow, Refuse
 from ropewalk.app import Encoded, Migration
-from ropewalk.app.database.rows import data_keys
+from ropewalk.app.database.rows.serialization import data_keys
 from ropewalk.app.database.store.schema import KEY_RING, KEY_RING_END, QUEUE, QUEUE_END
 from ropewalk.app.database.transactions import key_ring
 from ropewalk.http.server import serving

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from ropewalk.app.database.rows.sql_conditions import SqlExpression, UnsupportedSql, parse_condition
+from ropewalk.app.database.rows.validators.sql_conditions import SqlExpression, UnsupportedSql, parse_condition
 
 KINDS = {"a": "number", "length": "number", "rate": "float", "name": "text", "paid": "boolean"}
 COLUMNS = {name: SqlExpression("field", (name,), kind) for name, kind in KINDS.items()}

@@ -21,9 +21,9 @@ from ropewalk.app.callables.calls.sealed_replies import opened
 from ropewalk.app.callables.json_types import with_types
 from ropewalk.app.database.messages import RESULT_OUTDATED
 from ropewalk.app.database.rows.codec import RowCodec
-from ropewalk.app.database.rows.data_keys import opened_json
-from ropewalk.app.database.rows.encodings import EncodingError
-from ropewalk.app.database.rows.forms import same
+from ropewalk.app.database.rows.models.forms import same
+from ropewalk.app.database.rows.serialization.data_keys import opened_json
+from ropewalk.app.database.rows.serialization.encodings import EncodingError
 from ropewalk.app.errors import AppUsageError
 from ropewalk.events.webhooks import limits as webhook_limits
 from ropewalk.events.webhooks import with_webhooks

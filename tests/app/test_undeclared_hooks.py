@@ -10,7 +10,7 @@ import pytest
 from pydantic import AfterValidator, BaseModel, model_validator
 
 from ropewalk import Refuse
-from ropewalk.app.database.rows.ignored import warn_once
+from ropewalk.app.database.rows.models.ignored import warn_once
 from tests.app.test_row_rules import require
 from tests.app.test_row_types import table_of
 from tests.app.test_value_origins import returned

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from ropewalk import App
 from ropewalk.app import Migration
-from ropewalk.app.database.rows.projections import projection_of
+from ropewalk.app.database.rows.tables.projections import projection_of
 from ropewalk.app.database.transactions import field_scans
 from ropewalk.app.database.transactions.transaction import CURRENT
 from ropewalk.app.errors import AppUsageError

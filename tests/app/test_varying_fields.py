@@ -12,8 +12,8 @@ from pydantic import BaseModel, Field, SecretStr, create_model
 from pydantic.dataclasses import dataclass as pydantic_dataclass
 
 from ropewalk import App, Flow
-from ropewalk.app.database.rows.codecs import varying_defaults
-from ropewalk.app.database.rows.forms import differences
+from ropewalk.app.database.rows.arguments.codecs import varying_defaults
+from ropewalk.app.database.rows.models.forms import differences
 from ropewalk.cli.background.workflows import misfit
 from ropewalk.cli.main import main as command_line
 from ropewalk.coordination.workflows.client import cancel, journal_page, retry, wait_workflow

@@ -12,7 +12,7 @@ from tempfile import TemporaryDirectory
 
 from click.testing import CliRunner
 
-from ropewalk.app.database.rows.cells import EXACT
+from ropewalk.app.database.rows.arguments.cells import EXACT
 from ropewalk.cli.main import main
 from ropewalk.cli_toolkit.client import NO_SERVICE, TRY_AGAIN
 from tests.app.data_tools.sql.conftest import Target

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from ropewalk.app.database.rows.words import word_list
+from ropewalk.app.database.rows.indexes.words import word_list
 from ropewalk.text import normalization, normalize
 
 STACKED = "\u0301\u0316\u0323\u0344\u0345\u0f73\u0f71\u1dc0\u1dc2\u3099\uff9e\uff9f\u034f"

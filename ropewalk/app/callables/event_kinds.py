@@ -19,13 +19,13 @@ from ropewalk.app.callables.calls.results import declared_members
 from ropewalk.app.callables.json_types import types_of
 from ropewalk.app.database.evolution.shapes import name_of
 from ropewalk.app.database.evolution.stamps import AppCode, Declared, decoded, encoded, undeclared
-from ropewalk.app.database.rows.classes import has_fields
-from ropewalk.app.database.rows.codecs import INVALID, Codec, reason_of, to_finite_json, to_json
-from ropewalk.app.database.rows.encodings import encoding_classes
-from ropewalk.app.database.rows.forms import NATIVE
-from ropewalk.app.database.rows.layouts import layout_of, rewritten
-from ropewalk.app.database.rows.records import tag_of_class
-from ropewalk.app.database.rows.sealed_values import sealed_json
+from ropewalk.app.database.rows.arguments.codecs import INVALID, Codec, reason_of, to_finite_json, to_json
+from ropewalk.app.database.rows.arguments.layouts import layout_of, rewritten
+from ropewalk.app.database.rows.models.classes import has_fields
+from ropewalk.app.database.rows.models.forms import NATIVE
+from ropewalk.app.database.rows.serialization.encodings import encoding_classes
+from ropewalk.app.database.rows.serialization.records import tag_of_class
+from ropewalk.app.database.rows.serialization.sealed_values import sealed_json
 from ropewalk.app.database.transactions.seeds import next_event_seed
 from ropewalk.app.database.transactions.transaction import current
 from ropewalk.app.errors import AppUsageError, user_line

@@ -23,9 +23,9 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 
-from ropewalk.app.database.rows.classes import declared_fields
-from ropewalk.app.database.rows.forms import ArrayForm, Form, MappingForm, OptionalForm
-from ropewalk.app.database.rows.records import AnyForm, RecordForm
+from ropewalk.app.database.rows.models.classes import declared_fields
+from ropewalk.app.database.rows.models.forms import ArrayForm, Form, MappingForm, OptionalForm
+from ropewalk.app.database.rows.serialization.records import AnyForm, RecordForm
 
 _SCALARS: Final[dict[str, type]] = {
     each.__name__: each for each in (Decimal, date, datetime, time, timedelta, UUID, bytes, bytearray, int, float)

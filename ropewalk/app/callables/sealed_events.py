@@ -13,9 +13,9 @@ from msgspec.structs import replace
 
 from ropewalk.app.database.evolution.chain import Unconvertible
 from ropewalk.app.database.evolution.stamps import decoded
-from ropewalk.app.database.rows.data_keys import opened_json
-from ropewalk.app.database.rows.encodings import Encoded, EncodingError
-from ropewalk.app.database.rows.sealed_values import classes_of, is_sealed, sealed_json
+from ropewalk.app.database.rows.serialization.data_keys import opened_json
+from ropewalk.app.database.rows.serialization.encodings import Encoded, EncodingError
+from ropewalk.app.database.rows.serialization.sealed_values import classes_of, is_sealed, sealed_json
 from ropewalk.core.codec import encode_value
 from ropewalk.core.machine import Event
 from ropewalk.core.sealed_values import is_sealed_value

@@ -23,7 +23,7 @@ from ropewalk.app.errors import Refuse
 
 if TYPE_CHECKING:
     from ropewalk.app.database.rows.codec import RowCodec
-    from ropewalk.app.database.rows.encodings import Encoded
+    from ropewalk.app.database.rows.serialization.encodings import Encoded
 
 ATTRIBUTES_BYTES_MAX: Final = 8_192
 """The size of the attributes that a refusal keeps. Their stored form is eight times as long."""
@@ -88,7 +88,7 @@ def sealed_refusal(error: Refuse, sealed: bytes) -> Refuse:
 def opened_refusal(json: bytes, known: "Sequence[Encoded]" = ()) -> bytes:
     """Return a refusal's JSON in the clear, unless this code can't decode it."""
     if (subclass := split_subclass(json)[1]) is not None and subclass.name == _SEALED:
-        from ropewalk.app.database.rows.data_keys import opened_json
+        from ropewalk.app.database.rows.serialization.data_keys import opened_json
 
         with suppress(ValueError):
             return opened_json(subclass.attributes["json"].encode(), known)

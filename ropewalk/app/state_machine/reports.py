@@ -34,7 +34,7 @@ from ropewalk.app.database.reports.messages import Chunk, ClearPartition, Create
 from ropewalk.app.database.reports.shapes import table_for
 from ropewalk.app.database.rows.codec import MARK
 from ropewalk.app.database.rows.definitions import StoredTable
-from ropewalk.app.database.rows.forms import plain_scalar
+from ropewalk.app.database.rows.models.forms import plain_scalar
 from ropewalk.app.database.store.changed_keys import Changes, Cursor
 from ropewalk.app.database.store.keys import END
 from ropewalk.app.database.store.overlay import Readable, pages

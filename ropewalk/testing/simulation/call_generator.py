@@ -18,7 +18,7 @@ import msgspec
 
 from ropewalk.app.callables.calls.functions import Function
 from ropewalk.app.callables.registry import Registry
-from ropewalk.app.database.rows.codecs import INVALID, Codec
+from ropewalk.app.database.rows.arguments.codecs import INVALID, Codec
 from ropewalk.app.database.rows.definitions import TableDefinition
 from ropewalk.errors import Rejected
 from ropewalk.testing.simulation.json_generator import make_json

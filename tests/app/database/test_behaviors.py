@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from ropewalk import App
-from ropewalk.app.database.rows.behaviors import behavior_of, checksums_of
+from ropewalk.app.database.rows.functions.behaviors import behavior_of, checksums_of
 
 
 @dataclass(frozen=True)

@@ -18,7 +18,7 @@ from pydantic import BaseModel
 
 from ropewalk import App, Flow, Hit, Refuse
 from ropewalk.app import Migration
-from ropewalk.app.database.rows.ranked_entries import Vectors
+from ropewalk.app.database.rows.indexes.ranked_entries import Vectors
 from ropewalk.app.database.transactions import ranking, references, search
 from ropewalk.app.database.transactions.deletions import deletions_of
 from ropewalk.app.database.transactions.transaction import CURRENT

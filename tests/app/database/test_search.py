@@ -11,8 +11,8 @@ import pytest
 
 from ropewalk import Refuse
 from ropewalk.app import Migration
-from ropewalk.app.database.rows import words
-from ropewalk.app.database.rows.words import word_list
+from ropewalk.app.database.rows.indexes import words
+from ropewalk.app.database.rows.indexes.words import word_list
 from ropewalk.app.database.store.overlay import CommandOverlay
 from ropewalk.app.database.transactions import search
 from ropewalk.app.database.transactions.transaction import CURRENT

@@ -12,9 +12,9 @@ import msgspec
 from msgspec import Raw
 
 from ropewalk.app.database.limits import NESTING_MAX
-from ropewalk.app.database.rows.codecs import INVALID, Codec
-from ropewalk.app.database.rows.forms import check_limits
-from ropewalk.app.database.rows.generated_code import define
+from ropewalk.app.database.rows.arguments.codecs import INVALID, Codec
+from ropewalk.app.database.rows.functions.generated_code import define
+from ropewalk.app.database.rows.models.forms import check_limits
 
 ArgumentParser = Callable[..., tuple[bytes, dict[str, Any]] | None]
 """A function of the JSON, and optionally of whether it is canonical already, as that of a forwarded call is."""

@@ -41,11 +41,18 @@ from ropewalk.app.database.evolution.secret_defaults import may_be_secret
 from ropewalk.app.database.evolution.shapes import ANY, ARGUMENTS, Catalog, Shape, actual_type
 from ropewalk.app.database.evolution.stamps import AppCode, Declared, Stamp
 from ropewalk.app.database.limits import NESTING_MAX
+from ropewalk.app.database.rows.arguments.codecs import (
+    CONSTANT_FACTORIES,
+    INVALID,
+    Codec,
+    is_invalid_model,
+    reason_of,
+    to_json,
+)
+from ropewalk.app.database.rows.arguments.layouts import NO_DEFAULT, DeclaredField, default_json, layout_of, rewritten
+from ropewalk.app.database.rows.arguments.stored import is_stored_row
 from ropewalk.app.database.rows.codec import TAG_BYTES
-from ropewalk.app.database.rows.codecs import CONSTANT_FACTORIES, INVALID, Codec, is_invalid_model, reason_of, to_json
-from ropewalk.app.database.rows.data_keys import opened_json
-from ropewalk.app.database.rows.encodings import EncodingError, encoding_classes
-from ropewalk.app.database.rows.forms import (
+from ropewalk.app.database.rows.models.forms import (
     INTEGER_LENGTH_MAX,
     check_limits,
     contents,
@@ -53,10 +60,10 @@ from ropewalk.app.database.rows.forms import (
     has_named_zone,
     same,
 )
-from ropewalk.app.database.rows.layouts import NO_DEFAULT, DeclaredField, default_json, layout_of, rewritten
-from ropewalk.app.database.rows.origins import all_rows, marks_of
-from ropewalk.app.database.rows.sealed_values import is_sealed, sealed_json
-from ropewalk.app.database.rows.stored import is_stored_row
+from ropewalk.app.database.rows.models.origins import all_rows, marks_of
+from ropewalk.app.database.rows.serialization.data_keys import opened_json
+from ropewalk.app.database.rows.serialization.encodings import EncodingError, encoding_classes
+from ropewalk.app.database.rows.serialization.sealed_values import is_sealed, sealed_json
 from ropewalk.app.database.store.keys import field_names
 from ropewalk.app.errors import AppUsageError, Refuse
 from ropewalk.core.codec import checksum

@@ -31,10 +31,10 @@ from ropewalk.app.database.evolution.missed_changes import Deploy
 from ropewalk.app.database.evolution.stamps import TOO_MANY_TYPES, AppCode, AppStamp, Declared, Stamp, decoded
 from ropewalk.app.database.key_placement.routing import hinted_rule, key_of_text
 from ropewalk.app.database.messages import Call
+from ropewalk.app.database.rows.arguments.codecs import to_json
 from ropewalk.app.database.rows.codec import TAG_BYTES
-from ropewalk.app.database.rows.codecs import to_json
-from ropewalk.app.database.rows.data_keys import opened_json
-from ropewalk.app.database.rows.encodings import EncodingError
+from ropewalk.app.database.rows.serialization.data_keys import opened_json
+from ropewalk.app.database.rows.serialization.encodings import EncodingError
 from ropewalk.app.database.transactions.inbox import InboxEntry
 from ropewalk.app.database.transactions.queue import moment_of
 from ropewalk.app.database.transactions.seeds import time_of, with_time

@@ -18,7 +18,7 @@ from ropewalk.app.callables.calls.contracts import is_migrated_step
 from ropewalk.app.callables.calls.results import ResultCodec
 from ropewalk.app.database.evolution.chain import Unconvertible
 from ropewalk.app.database.messages import KEY_REUSED, RESULT, RESULT_OUTDATED, Call, LeasedCall, value_in
-from ropewalk.app.database.rows.encodings import SecretUse
+from ropewalk.app.database.rows.serialization.encodings import SecretUse
 from ropewalk.app.database.transactions.step_replies import Run
 from ropewalk.coordination.jobs.receipts import Receipts
 from ropewalk.coordination.jobs.shard_marks import unmarked

@@ -26,15 +26,21 @@ from ropewalk.app.database.evolution.renames import Renames
 from ropewalk.app.database.evolution.resolver import Reading
 from ropewalk.app.database.evolution.stamps import AppCode, Declared, Stamp, decoded, encoded
 from ropewalk.app.database.evolution.untyped_replies import ReplyPrefixes, check_prefix
+from ropewalk.app.database.rows.arguments.codecs import INVALID, Codec
+from ropewalk.app.database.rows.arguments.layouts import layout_of, rewritten
 from ropewalk.app.database.rows.codec import MARK, TAG_BYTES, RowCodec
-from ropewalk.app.database.rows.codecs import INVALID, Codec
-from ropewalk.app.database.rows.data_keys import opened_json
-from ropewalk.app.database.rows.encodings import Encoded, EncodingError, SecretUse, encoding_classes, encodings_of
-from ropewalk.app.database.rows.forms import NATIVE, TAG, VALUE, differences, has_named_zone, same
-from ropewalk.app.database.rows.layouts import layout_of, rewritten
-from ropewalk.app.database.rows.origins import all_rows
-from ropewalk.app.database.rows.records import IS_RESULT, RecordForm
-from ropewalk.app.database.rows.sealed_values import is_sealed
+from ropewalk.app.database.rows.models.forms import NATIVE, TAG, VALUE, differences, has_named_zone, same
+from ropewalk.app.database.rows.models.origins import all_rows
+from ropewalk.app.database.rows.serialization.data_keys import opened_json
+from ropewalk.app.database.rows.serialization.encodings import (
+    Encoded,
+    EncodingError,
+    SecretUse,
+    encoding_classes,
+    encodings_of,
+)
+from ropewalk.app.database.rows.serialization.records import IS_RESULT, RecordForm
+from ropewalk.app.database.rows.serialization.sealed_values import is_sealed
 from ropewalk.coordination.jobs.limits import VALUE_BYTES_MAX
 from ropewalk.coordination.jobs.messages import RELEASE_BYTES, Stamped
 from ropewalk.core.json_layouts import Layout, LayoutNode, decode_exactly

@@ -18,9 +18,9 @@ import msgspec
 
 from ropewalk.app.callables.calls.functions import Function
 from ropewalk.app.database.messages import RESULT, RESULT_OUTDATED
-from ropewalk.app.database.rows.data_keys import DataKey, opened_json
-from ropewalk.app.database.rows.encodings import Encoded, EncodingError
-from ropewalk.app.database.rows.sealed_values import is_sealed
+from ropewalk.app.database.rows.serialization.data_keys import DataKey, opened_json
+from ropewalk.app.database.rows.serialization.encodings import Encoded, EncodingError
+from ropewalk.app.database.rows.serialization.sealed_values import is_sealed
 from ropewalk.app.errors import AppUsageError
 from ropewalk.core.proposal import SEALED
 

@@ -21,9 +21,9 @@ from msgspec.structs import replace
 
 from ropewalk.app.database.evolution.stamps import AppCode, decoded, encoded, plain_stamp
 from ropewalk.app.database.refusal_classes import refusal_json, sealed_refusal
-from ropewalk.app.database.rows.data_keys import DataKey, current_key
-from ropewalk.app.database.rows.encodings import SECRET_USE, SecretUse
-from ropewalk.app.database.rows.sealed_values import is_sealed
+from ropewalk.app.database.rows.serialization.data_keys import DataKey, current_key
+from ropewalk.app.database.rows.serialization.encodings import SECRET_USE, SecretUse
+from ropewalk.app.database.rows.serialization.sealed_values import is_sealed
 from ropewalk.app.database.store.schema import QUEUE
 from ropewalk.app.database.transactions import queue
 from ropewalk.app.database.transactions.inbox import ENTRIES, INBOX_TAG

@@ -7,7 +7,7 @@ from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from ropewalk.app.callables.calls.results import ResultCodec
-from ropewalk.app.database.rows.codecs import Codec
+from ropewalk.app.database.rows.arguments.codecs import Codec
 from ropewalk.coordination.jobs.messages import FinalFailure, Stamped
 
 if TYPE_CHECKING:

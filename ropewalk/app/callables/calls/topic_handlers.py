@@ -38,7 +38,7 @@ from ropewalk.app.database.evolution.stamps import Declared
 from ropewalk.app.database.key_placement.routing import RoutingRule, hinted_rule, key_of_text
 from ropewalk.app.database.limits import KAFKA_MESSAGE_BYTES_MAX, NESTING_MAX
 from ropewalk.app.database.messages import Call
-from ropewalk.app.database.rows.layouts import alternatives
+from ropewalk.app.database.rows.arguments.layouts import alternatives
 from ropewalk.app.database.store.keys import encode_key
 from ropewalk.app.database.transactions.inbox import InboxEntry, claim_key_for
 from ropewalk.app.database.transactions.queue import moment_of

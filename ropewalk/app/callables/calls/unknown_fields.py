@@ -10,11 +10,11 @@ from contextlib import suppress
 from typing import Any
 
 from ropewalk.app.callables.calls.contracts import OUTDATED_CALLER, OutdatedCaller
-from ropewalk.app.database.rows.classes import RowClass
-from ropewalk.app.database.rows.codecs import varying_defaults
+from ropewalk.app.database.rows.arguments.codecs import varying_defaults
 from ropewalk.app.database.rows.definitions import StoredTable
-from ropewalk.app.database.rows.forms import contents, same
-from ropewalk.app.database.rows.origins import all_rows
+from ropewalk.app.database.rows.models.classes import RowClass
+from ropewalk.app.database.rows.models.forms import contents, same
+from ropewalk.app.database.rows.models.origins import all_rows
 from ropewalk.app.database.transactions.transaction import Transaction
 
 

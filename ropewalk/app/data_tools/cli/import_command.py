@@ -22,7 +22,7 @@ from ropewalk.app.data_tools.cli.row_input import file_options, read_file, retri
 from ropewalk.app.data_tools.imports.row_files import Row, RowReader
 from ropewalk.app.data_tools.imports.runs import Intent, run_after
 from ropewalk.app.data_tools.imports.spool import RowSpool, open_spool, parents_first
-from ropewalk.app.database.rows.cells import Dialect, Notation
+from ropewalk.app.database.rows.arguments.cells import Dialect, Notation
 from ropewalk.app.state_machine.execution.import_messages import (
     KEYS_MAX,
     FindImported,

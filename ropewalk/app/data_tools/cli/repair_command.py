@@ -31,7 +31,7 @@ from ropewalk.app.data_tools.cli.sql_session import SqlSession
 from ropewalk.app.data_tools.exports.etags import etags_file, read_etags
 from ropewalk.app.data_tools.imports.row_files import Row, RowReader
 from ropewalk.app.database.limits import REPAIR_UNDO_DAYS
-from ropewalk.app.database.rows.cells import Dialect, Notation
+from ropewalk.app.database.rows.arguments.cells import Dialect, Notation
 from ropewalk.app.errors import Refuse
 from ropewalk.app.state_machine.repairs.messages import (
     DescribeTable,

@@ -13,7 +13,7 @@ import click
 from rich.progress import Progress
 
 from ropewalk.app.data_tools.imports.row_files import Row, RowReader
-from ropewalk.app.database.rows.cells import Dialect
+from ropewalk.app.database.rows.arguments.cells import Dialect
 from ropewalk.cli_toolkit.client import NoService, NotDone
 from ropewalk.cli_toolkit.input_files import (
     READ_ERRORS,

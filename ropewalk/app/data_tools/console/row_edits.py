@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from ropewalk.app.database.rows.forms import VALUE, contents, tag_of, tagged, untagged, without_tags
+from ropewalk.app.database.rows.models.forms import VALUE, contents, tag_of, tagged, untagged, without_tags
 from ropewalk.console.masking import TEXT_CHARS_MAX
 from ropewalk.coordination.private_fields import HIDDEN
 

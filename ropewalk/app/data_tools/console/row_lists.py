@@ -8,8 +8,8 @@ from typing import Any, Final
 
 import msgspec
 
-from ropewalk.app.database.rows.classes import RowClass
 from ropewalk.app.database.rows.definitions import TableDefinition
+from ropewalk.app.database.rows.models.classes import RowClass
 from ropewalk.console.formatting import DASH
 from ropewalk.console.layout import table
 from ropewalk.console.markup import Child, Markup, el, link

@@ -13,9 +13,9 @@ from ropewalk.app.callables.registry import apps_among
 from ropewalk.app.data_tools.console.keyed_work import SharedKey, work_of_row
 from ropewalk.app.data_tools.console.referrers import referrers_of, referrers_section
 from ropewalk.app.data_tools.console.row_lists import cell, key_names
+from ropewalk.app.database.rows.changes.replaced_values import fields_before
 from ropewalk.app.database.rows.definitions import TableDefinition
-from ropewalk.app.database.rows.forms import same, without_tags
-from ropewalk.app.database.rows.replaced_values import fields_before
+from ropewalk.app.database.rows.models.forms import same, without_tags
 from ropewalk.app.database.store.keys import first_value
 from ropewalk.app.database.store.version_store import StoredVersion
 from ropewalk.app.database.transactions.deletions import CASCADE

@@ -35,7 +35,7 @@ def searchable_indexes(table: TableDefinition) -> list[IndexDefinition]:
 def whole_words(text: str) -> list[str]:
     """Return the words of a search, or none if it is over a limit."""
     # Only apps with a search pay for loading Unicode's tables.
-    from ropewalk.app.database.rows.words import search_words
+    from ropewalk.app.database.rows.indexes.words import search_words
 
     words = search_words(text) if len(text) <= SEARCH_CHARS_MAX else ()
     return sorted(each.word for each in words) if len(words) <= SEARCH_WORDS_MAX else []

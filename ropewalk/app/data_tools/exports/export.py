@@ -25,10 +25,10 @@ from ropewalk.app.callables.registry import Registry
 from ropewalk.app.data_tools.exports.copies import AppCopy
 from ropewalk.app.data_tools.exports.etags import etags_file
 from ropewalk.app.data_tools.imports.csv_records import export_cell, export_header
-from ropewalk.app.database.rows.cells import ABSENT, EXACT, EXPORT_LINE_END, cell_text, json_in
+from ropewalk.app.database.rows.arguments.cells import ABSENT, EXACT, EXPORT_LINE_END, cell_text, json_in
 from ropewalk.app.database.rows.codec import MARK, RowCodec
 from ropewalk.app.database.rows.definitions import StoredTable
-from ropewalk.app.database.rows.missing_values import completer_of
+from ropewalk.app.database.rows.tables.missing_values import completer_of
 from ropewalk.app.database.store.keys import END
 from ropewalk.app.database.store.schema import COUNTS, GENERATION_BYTES, TableSchema, prefix_of
 from ropewalk.app.state_machine.state import AppState

@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection, Mapping
 from typing import Final
 
 from ropewalk.app.data_tools.imports.csv_records import NEEDS_QUOTES
-from ropewalk.app.database.rows.cells import Clue, Column, Dialect, Notation
+from ropewalk.app.database.rows.arguments.cells import Clue, Column, Dialect, Notation
 from ropewalk.errors import Rejected
 from ropewalk.text.amounts import split_amount
 from ropewalk.text.csv_tables import CsvRow, CsvTable

@@ -17,7 +17,7 @@ import msgspec
 
 from ropewalk.app.data_tools.imports.csv_records import export_header
 from ropewalk.app.data_tools.imports.csv_survey import survey
-from ropewalk.app.database.rows.cells import (
+from ropewalk.app.database.rows.arguments.cells import (
     ABSENT,
     EXACT,
     EXPORT_LINE_END,
@@ -26,7 +26,7 @@ from ropewalk.app.database.rows.cells import (
     cell_text,
     naive_moment,
 )
-from ropewalk.app.database.rows.forms import without_tags
+from ropewalk.app.database.rows.models.forms import without_tags
 from ropewalk.core.limits import COMMAND_BYTES_MAX
 from ropewalk.errors import Rejected, abridged
 from ropewalk.text.csv_tables import CsvRow, CsvTable

@@ -12,7 +12,7 @@ from typing import Final
 import msgspec
 
 from ropewalk.app.data_tools.imports.row_files import Row
-from ropewalk.app.database.rows.reference_order import components
+from ropewalk.app.database.rows.constraints.reference_order import components
 from ropewalk.app.state_machine.execution.import_messages import SelfReference
 from ropewalk.core.codec import checksum
 from ropewalk.errors import Rejected

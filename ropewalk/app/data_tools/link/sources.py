@@ -17,7 +17,7 @@ from ropewalk.app.data_tools.link.database import LinkedDatabase
 from ropewalk.app.data_tools.link.ddl import IS_FROZEN, capture_function, column_list, literal
 from ropewalk.app.data_tools.link.fingerprints import TableTraces, compare_fingerprint, encode_fingerprint
 from ropewalk.app.data_tools.link.outbox import FETCH_ENCODING, LinkOutbox
-from ropewalk.app.database.rows.codecs import INVALID
+from ropewalk.app.database.rows.arguments.codecs import INVALID
 from ropewalk.app.state_machine.followed_tables.messages import FollowedTable, LinkEntry, RowDeletion, RowUpsert
 from ropewalk.app.state_machine.followed_tables.values import COLUMNS, scalars_in
 

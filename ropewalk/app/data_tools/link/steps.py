@@ -22,7 +22,7 @@ from msgspec import Raw
 from ropewalk.app.callables.registry import Registry
 from ropewalk.app.data_tools.link.catch_up import TOLERANCE_NS, LinkCatchUp, created_ns
 from ropewalk.app.database.limits import LINK_ENTRY_BYTES_MAX, LINK_STEP_BYTES, NESTING_MAX
-from ropewalk.app.database.rows.codecs import INVALID
+from ropewalk.app.database.rows.arguments.codecs import INVALID
 from ropewalk.app.state_machine.followed_tables.messages import (
     InvalidEntry,
     LinkedCall,

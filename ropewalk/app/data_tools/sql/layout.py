@@ -14,7 +14,7 @@ from typing import Final
 import msgspec
 
 from ropewalk.app.data_tools.exports.export import choice_types, choices_of, json_types
-from ropewalk.app.database.rows.cells import cell_text
+from ropewalk.app.database.rows.arguments.cells import cell_text
 from ropewalk.app.database.store.schema import TableSchema
 from ropewalk.app.state_machine.followed_tables.messages import SourceColumns
 

@@ -41,7 +41,7 @@ from ropewalk.app.data_tools.sql.staging import publish_staged, staging_name
 from ropewalk.app.data_tools.sql.status import OtherApp, store_state, stored_states, unreadable_state
 from ropewalk.app.data_tools.sql.target import OtherMirror, RowRefused, SqlTarget, Unguarded
 from ropewalk.app.data_tools.sql.values import Inexact, RowConverter, ValueNotes, rounding_note
-from ropewalk.app.database.rows.missing_values import Completer, completer
+from ropewalk.app.database.rows.tables.missing_values import Completer, completer
 from ropewalk.app.database.store.cursors import with_cursor
 from ropewalk.app.database.store.keys import END
 from ropewalk.app.database.store.schema import (

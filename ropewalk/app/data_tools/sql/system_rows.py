@@ -12,7 +12,7 @@ from typing import Any, Final, Union, get_args, get_origin, get_type_hints
 from ropewalk.app.data_tools.sql.layout import ColumnType, SqlLayout
 from ropewalk.app.data_tools.sql.target import SqlRows, SqlTarget
 from ropewalk.app.data_tools.sql.values import Inexact, stored_moment
-from ropewalk.app.database.rows.cells import cell_text
+from ropewalk.app.database.rows.arguments.cells import cell_text
 from ropewalk.errors import Rejected
 from ropewalk.runtime.service.system_tables import SystemTable, WideInt
 

@@ -15,8 +15,8 @@ import msgspec
 
 from ropewalk.app.data_tools.sql.layout import EXTRA, KEY, VALUES, WIDE_TYPES, ColumnType, Misfit, SqlLayout
 from ropewalk.app.database.limits import KEY_BYTES_MAX
-from ropewalk.app.database.rows.cells import cell_text
-from ropewalk.app.database.rows.forms import VALUE, without_tags
+from ropewalk.app.database.rows.arguments.cells import cell_text
+from ropewalk.app.database.rows.models.forms import VALUE, without_tags
 from ropewalk.app.database.store.keys import InvalidKey, decode_key
 from ropewalk.app.database.store.schema import GENERATION_BYTES
 from ropewalk.core.codec import checksum

@@ -16,9 +16,9 @@ from ropewalk.app.database.evolution.chain import Migration, Unconvertible, inve
 from ropewalk.app.database.evolution.parts import Entries, Items, Member, Part, Record, Scalar, Tagged
 from ropewalk.app.database.evolution.shapes import ANY, Catalog, Kind, Shape, Shapes, name_of, names_within
 from ropewalk.app.database.evolution.stamps import Stamp
-from ropewalk.app.database.rows.encodings import ENCODED_TAGS, is_encoded
-from ropewalk.app.database.rows.forms import TAG, VALUE, tag_of, untagged
-from ropewalk.app.database.rows.records import class_of_tag
+from ropewalk.app.database.rows.models.forms import TAG, VALUE, tag_of, untagged
+from ropewalk.app.database.rows.serialization.encodings import ENCODED_TAGS, is_encoded
+from ropewalk.app.database.rows.serialization.records import class_of_tag
 from ropewalk.core.json_layouts import decode_exactly
 
 UNSET: Final = "$unset"

@@ -26,7 +26,7 @@ from ropewalk.app.database.evolution.chain import Unconvertible
 from ropewalk.app.database.evolution.missed_changes import TableChanges, upgrades_after
 from ropewalk.app.database.evolution.shapes import ARGUMENTS, Kind, Shape, name_of
 from ropewalk.app.database.evolution.stamps import AppCode, AppStamp, Declared, Stamp, TableStamp, upgrades_of
-from ropewalk.app.database.rows.forms import SCALARS
+from ropewalk.app.database.rows.models.forms import SCALARS
 from ropewalk.app.database.store.schema import ParameterTypes, Schema, SchemaVersion, TableSchema, UpgradeStart
 from ropewalk.core import old_marks
 

@@ -7,9 +7,9 @@ from contextlib import suppress
 from typing import Any
 
 from ropewalk.app.database.evolution.stamps import AppCode, former_names
+from ropewalk.app.database.rows.arguments.codecs import INVALID
+from ropewalk.app.database.rows.arguments.layouts import layout_of, rewritten
 from ropewalk.app.database.rows.codec import MARK
-from ropewalk.app.database.rows.codecs import INVALID
-from ropewalk.app.database.rows.layouts import layout_of, rewritten
 from ropewalk.core.json_layouts import LayoutNode
 
 

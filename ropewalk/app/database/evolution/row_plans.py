@@ -10,9 +10,9 @@ import msgspec
 from ropewalk.app.database.evolution.direct import direct_converter
 from ropewalk.app.database.evolution.pages import page_conversion
 from ropewalk.app.database.evolution.plans import ChangePlan, Effect
-from ropewalk.app.database.rows.classes import RowClass
 from ropewalk.app.database.rows.definitions import DirectConverter, IndexDefinition, PageConversion, TableDefinition
-from ropewalk.app.database.rows.records import RecordForm
+from ropewalk.app.database.rows.models.classes import RowClass
+from ropewalk.app.database.rows.serialization.records import RecordForm
 from ropewalk.app.database.store.schema import TableSchema
 
 

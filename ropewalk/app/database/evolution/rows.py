@@ -38,8 +38,8 @@ from ropewalk.app.database.evolution.stamps import (
     encoded,
     upgrades_of,
 )
+from ropewalk.app.database.rows.arguments.codecs import to_json
 from ropewalk.app.database.rows.codec import MARK, TAG_BYTES
-from ropewalk.app.database.rows.codecs import to_json
 from ropewalk.app.database.rows.definitions import PageConversion, TableDefinition
 from ropewalk.app.database.store.schema import TableSchema
 

@@ -22,13 +22,13 @@ from typing import Any, Final, Literal, TypeAlias
 import msgspec
 
 from ropewalk.app.database.limits import NESTING_MAX
-from ropewalk.app.database.rows import forms
-from ropewalk.app.database.rows.classes import declared_fields, has_fields
-from ropewalk.app.database.rows.codecs import Codec, to_json, varying_defaults
-from ropewalk.app.database.rows.fingerprints import field_order
-from ropewalk.app.database.rows.layouts import declared_fields as declarations
-from ropewalk.app.database.rows.layouts import default_json
-from ropewalk.app.database.rows.records import AnyForm, Forms, RecordForm, UnionForm
+from ropewalk.app.database.rows.arguments.codecs import Codec, to_json, varying_defaults
+from ropewalk.app.database.rows.arguments.layouts import declared_fields as declarations
+from ropewalk.app.database.rows.arguments.layouts import default_json
+from ropewalk.app.database.rows.models import forms
+from ropewalk.app.database.rows.models.classes import declared_fields, has_fields
+from ropewalk.app.database.rows.serialization.records import AnyForm, Forms, RecordForm, UnionForm
+from ropewalk.app.database.rows.tables.fingerprints import field_order
 from ropewalk.core.codec import checksum
 
 Kind: TypeAlias = Any

@@ -31,10 +31,10 @@ from ropewalk.app.database.evolution.parts import (
 from ropewalk.app.database.evolution.resolver import TEXT_TYPES, Reading, Resolver
 from ropewalk.app.database.evolution.shapes import ANY, Catalog, Kind, Shape
 from ropewalk.app.database.evolution.stamps import Stamp
+from ropewalk.app.database.rows.arguments.codecs import INVALID, reason_of, to_json
 from ropewalk.app.database.rows.codec import RowCodec
-from ropewalk.app.database.rows.codecs import INVALID, reason_of, to_json
-from ropewalk.app.database.rows.forms import TAG, TextBytesForm, tag_of, untagged
-from ropewalk.app.database.rows.records import class_of_tag
+from ropewalk.app.database.rows.models.forms import TAG, TextBytesForm, tag_of, untagged
+from ropewalk.app.database.rows.serialization.records import class_of_tag
 from ropewalk.app.errors import AppUsageError, line_of
 from ropewalk.core.signatures import signature_of
 from ropewalk.errors import described

@@ -14,9 +14,9 @@ from typing import Final
 
 from ropewalk.app.database.evolution.chain import Migration, Unconvertible
 from ropewalk.app.database.evolution.shapes import ANY, Catalog, actual_type, names_in
-from ropewalk.app.database.rows.codecs import INVALID, Codec
-from ropewalk.app.database.rows.forms import TAG
-from ropewalk.app.database.rows.records import class_of_tag
+from ropewalk.app.database.rows.arguments.codecs import INVALID, Codec
+from ropewalk.app.database.rows.models.forms import TAG
+from ropewalk.app.database.rows.serialization.records import class_of_tag
 from ropewalk.core.codec import checksum
 
 _BITS: Final = 16

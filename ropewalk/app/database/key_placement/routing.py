@@ -20,10 +20,10 @@ from uuid import UUID
 import msgspec
 
 from ropewalk.app.database.limits import KEY_BYTES_MAX
-from ropewalk.app.database.rows.classes import RowClass
-from ropewalk.app.database.rows.codecs import INVALID, Codec
+from ropewalk.app.database.rows.arguments.codecs import INVALID, Codec
+from ropewalk.app.database.rows.arguments.layouts import alternatives, declared_fields
 from ropewalk.app.database.rows.definitions import TableDefinition
-from ropewalk.app.database.rows.layouts import alternatives, declared_fields
+from ropewalk.app.database.rows.models.classes import RowClass
 from ropewalk.app.database.store.keys import encode_key
 
 VALIDATED: Final = "validated"

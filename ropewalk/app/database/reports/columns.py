@@ -20,7 +20,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from ropewalk.app.database.reports.messages import DIGITS_MAX, ITEM, CreateTable, Header, Kind, Shape
-from ropewalk.app.database.rows.forms import VALUE, tag_of, untagged, without_tags
+from ropewalk.app.database.rows.models.forms import VALUE, tag_of, untagged, without_tags
 
 SCHEMA_STATEMENT: Final = ".schema"
 SCHEMA_HEADER: Final = Header(["table", "column", "type"], ["VARCHAR"] * 3)

@@ -21,7 +21,7 @@ from ropewalk.app.database.reports.messages import (
     Kind,
     Shape,
 )
-from ropewalk.app.database.rows.forms import TAG
+from ropewalk.app.database.rows.models.forms import TAG
 
 STORAGE_SCHEMA: Final = "_ropewalk"
 

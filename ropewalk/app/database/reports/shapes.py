@@ -11,10 +11,10 @@ from typing import Final
 from uuid import UUID
 
 from ropewalk.app.database.reports.messages import ITEM, CreateTable, Kind, Shape
-from ropewalk.app.database.rows import forms
 from ropewalk.app.database.rows.definitions import TableDefinition
-from ropewalk.app.database.rows.forms import Form
-from ropewalk.app.database.rows.records import RecordForm, UnionForm
+from ropewalk.app.database.rows.models import forms
+from ropewalk.app.database.rows.models.forms import Form
+from ropewalk.app.database.rows.serialization.records import RecordForm, UnionForm
 
 _OF_CLASS: Final[dict[object, Kind]] = {
     str: Kind.TEXT,

@@ -16,8 +16,8 @@ from itertools import takewhile
 from typing import Any, Final
 
 from ropewalk.app.database.limits import EXPIRY_STEP_BYTES, EXPIRY_STEP_ROWS
+from ropewalk.app.database.rows.changes.row_tracking import TrackedRow
 from ropewalk.app.database.rows.definitions import IndexDefinition, StoredTable
-from ropewalk.app.database.rows.row_tracking import TrackedRow
 from ropewalk.app.database.store.keys import END, encode_key
 from ropewalk.app.database.store.overlay import scan
 from ropewalk.app.database.store.schema import DELETIONS

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from ropewalk.app.database.rows.definitions import StoredTable, fields_getter
-from ropewalk.app.database.rows.projections import Projection, whole_rows
+from ropewalk.app.database.rows.tables.projections import Projection, whole_rows
 from ropewalk.app.database.store.overlay import pages
 from ropewalk.app.database.transactions.deletions import may_hide
 from ropewalk.app.database.transactions.row_reader import Keys

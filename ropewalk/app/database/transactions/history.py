@@ -10,10 +10,10 @@ from datetime import datetime
 from typing import Any, Generic, TypeVar, cast
 
 from ropewalk.app.database.limits import HISTORY_BYTES_MAX
+from ropewalk.app.database.rows.changes.replaced_values import all_replaced, decoded, keep_replaced, replaced_values
 from ropewalk.app.database.rows.definitions import StoredTable
-from ropewalk.app.database.rows.forms import without_tags
-from ropewalk.app.database.rows.origins import remember
-from ropewalk.app.database.rows.replaced_values import all_replaced, decoded, keep_replaced, replaced_values
+from ropewalk.app.database.rows.models.forms import without_tags
+from ropewalk.app.database.rows.models.origins import remember
 from ropewalk.app.database.store.schema import GENERATION_BYTES, PREFIX_BYTES
 from ropewalk.app.database.store.version_store import StoredVersion, VersionStore
 from ropewalk.app.database.transactions.queue import moment_of

@@ -16,9 +16,9 @@ from typing import Final
 import msgspec
 
 from ropewalk.app.database.evolution.stamps import AppCode
-from ropewalk.app.database.rows import data_keys
-from ropewalk.app.database.rows.encodings import Encoded, EncodingError
-from ropewalk.app.database.rows.sealed_values import is_sealed, sealed_json
+from ropewalk.app.database.rows.serialization import data_keys
+from ropewalk.app.database.rows.serialization.encodings import Encoded, EncodingError
+from ropewalk.app.database.rows.serialization.sealed_values import is_sealed, sealed_json
 from ropewalk.app.database.store.overlay import Readable, scan
 from ropewalk.app.database.store.schema import KEY_RING, KEY_RING_END, QUEUE
 from ropewalk.app.database.transactions import queue

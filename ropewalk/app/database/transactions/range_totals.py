@@ -20,9 +20,9 @@ from typing import Any, Final, cast
 
 from msgspec import UNSET
 
-from ropewalk.app.database.rows.amounts import amount_type, declared_value
 from ropewalk.app.database.rows.definitions import IndexDefinition, TableDefinition
-from ropewalk.app.database.rows.ranges import declared_classes
+from ropewalk.app.database.rows.indexes.amounts import amount_type, declared_value
+from ropewalk.app.database.rows.indexes.ranges import declared_classes
 from ropewalk.app.database.store.key_values import split_values
 from ropewalk.app.database.store.keys import END
 from ropewalk.app.database.store.overlay import pages

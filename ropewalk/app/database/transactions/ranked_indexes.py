@@ -14,9 +14,9 @@ from numpy.typing import NDArray
 
 from ropewalk.app.database.limits import HITS_MAX, VECTOR_SIZE_MAX, WORD_WEIGHT_MAX
 from ropewalk.app.database.rows.definitions import IndexDefinition, TableDefinition
-from ropewalk.app.database.rows.ranges import declared_classes, is_list_field
-from ropewalk.app.database.rows.ranked_entries import Vectors
-from ropewalk.app.database.rows.words import search_words
+from ropewalk.app.database.rows.indexes.ranges import declared_classes, is_list_field
+from ropewalk.app.database.rows.indexes.ranked_entries import Vectors
+from ropewalk.app.database.rows.indexes.words import search_words
 from ropewalk.app.database.store.keys import InvalidVector
 from ropewalk.app.database.transactions.hits import Hit
 from ropewalk.app.database.transactions.ranking import best_for_vector, best_for_words

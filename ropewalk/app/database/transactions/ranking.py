@@ -20,8 +20,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from ropewalk.app.database.key_placement.view import Pairs
-from ropewalk.app.database.rows.ranked_entries import POSTING, Floats, Vectors
-from ropewalk.app.database.rows.words import SearchWord
+from ropewalk.app.database.rows.indexes.ranked_entries import POSTING, Floats, Vectors
+from ropewalk.app.database.rows.indexes.words import SearchWord
 from ropewalk.app.database.store.keys import END
 from ropewalk.app.database.store.total_pages import read_totals
 from ropewalk.app.database.store.totals import ROWS, Changes, add_entry, decode_total, sum_in

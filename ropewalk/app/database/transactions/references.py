@@ -16,8 +16,8 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from ropewalk.app.database.limits import CASCADE_BYTES, DELETIONS_MAX
-from ropewalk.app.database.rows.classes import RowClass
 from ropewalk.app.database.rows.definitions import IndexDefinition, StoredTable, TableDefinition
+from ropewalk.app.database.rows.models.classes import RowClass
 from ropewalk.app.database.store.keys import END
 from ropewalk.app.database.store.schema import DELETIONS, PREFIX_BYTES
 from ropewalk.app.database.transactions.deletions import (

@@ -1,6 +1,6 @@
 cimport cython
 
-from ropewalk.app.database.rows.plan cimport PlannedTable
+from ropewalk.app.database.rows.tables.plan cimport PlannedTable
 from ropewalk.app.database.transactions.transaction cimport Transaction, current
 
 

@@ -30,7 +30,7 @@ from ropewalk.app.database.transactions.row_reader import Keys, RowReader, open_
 from ropewalk.app.database.transactions.transaction import ready_index
 
 if TYPE_CHECKING:
-    from ropewalk.app.database.rows.words import Words
+    from ropewalk.app.database.rows.indexes.words import Words
 
 _FIRST_POSTINGS: Final = 256
 """Postings of each word that are read before any row."""

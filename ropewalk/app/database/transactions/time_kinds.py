@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any
 
 from ropewalk.app.database.rows.definitions import IndexDefinition, StoredTable, TableDefinition
-from ropewalk.app.database.rows.ranges import declared_field
+from ropewalk.app.database.rows.indexes.ranges import declared_field
 from ropewalk.app.database.store.keys import END, descending, encode_key, first_value
 from ropewalk.app.database.store.overlay import Readable
 from ropewalk.app.database.transactions.transaction import Transaction

@@ -1,8 +1,8 @@
 cimport cython
 
-from ropewalk.app.database.rows.object_states cimport states_of
-from ropewalk.app.database.rows.plan cimport PlannedTable, TablePlan
-from ropewalk.app.database.rows.row_tracking cimport TrackedRow
+from ropewalk.app.database.rows.changes.object_states cimport states_of
+from ropewalk.app.database.rows.tables.plan cimport PlannedTable, TablePlan
+from ropewalk.app.database.rows.changes.row_tracking cimport TrackedRow
 from ropewalk.app.database.store.key_kernel cimport encode_values
 from ropewalk.app.database.store.overlay cimport CommandOverlay
 

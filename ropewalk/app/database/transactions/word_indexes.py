@@ -13,7 +13,7 @@ from typing import Any, NoReturn
 
 from ropewalk.app.database.limits import SEARCH_CHARS_MAX, SEARCH_WORDS_MAX
 from ropewalk.app.database.rows.definitions import IndexDefinition, TableDefinition
-from ropewalk.app.database.rows.ranges import declared_field, is_text_field
+from ropewalk.app.database.rows.indexes.ranges import declared_field, is_text_field
 from ropewalk.app.database.transactions.search import Source, Term
 from ropewalk.app.errors import AppUsageError, Refuse
 

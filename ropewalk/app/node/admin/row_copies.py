@@ -14,11 +14,11 @@ from ropewalk.app.database.evolution.labels import Labeller
 from ropewalk.app.database.evolution.parts import Record, inside_out, plain
 from ropewalk.app.database.evolution.shapes import ARGUMENTS, Catalog
 from ropewalk.app.database.evolution.stamps import decoded
+from ropewalk.app.database.rows.arguments.codecs import INVALID
 from ropewalk.app.database.rows.codec import MARK
-from ropewalk.app.database.rows.codecs import INVALID
-from ropewalk.app.database.rows.data_keys import opened_json
 from ropewalk.app.database.rows.definitions import TableDefinition
-from ropewalk.app.database.rows.records import RecordForm
+from ropewalk.app.database.rows.serialization.data_keys import opened_json
+from ropewalk.app.database.rows.serialization.records import RecordForm
 from ropewalk.app.database.store.keys import bounded, encode_key
 from ropewalk.app.state_machine.repairs.messages import RowCopies
 from ropewalk.coordination.jobs.client import read

@@ -19,8 +19,8 @@ import msgspec
 
 from ropewalk.app.callables.calls.rerouting import ONE_MAP_S, Rerouter, under_one_map
 from ropewalk.app.database.key_placement.placement import owner_of
+from ropewalk.app.database.rows.changes.replaced_values import all_replaced
 from ropewalk.app.database.rows.definitions import StoredTable
-from ropewalk.app.database.rows.replaced_values import all_replaced
 from ropewalk.app.database.store.keys import END, descending, encode_key
 from ropewalk.app.database.store.overlay import scan
 from ropewalk.app.database.store.schema import QUEUE, QUEUE_END

@@ -19,7 +19,7 @@ from ropewalk.app.callables.registry import Registry
 from ropewalk.app.database.evolution.chain import Unconvertible
 from ropewalk.app.database.evolution.conversion import TIMER
 from ropewalk.app.database.messages import Call, SeededCall
-from ropewalk.app.database.rows.encodings import SecretUse
+from ropewalk.app.database.rows.serialization.encodings import SecretUse
 from ropewalk.app.errors import Refuse
 from ropewalk.app.node.once_in.identities import identity_of
 from ropewalk.coordination.jobs.messages import RELEASE_BYTES, Declined, LeasedJob, Stamped

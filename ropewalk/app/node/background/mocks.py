@@ -11,8 +11,8 @@ import sys
 from typing import Any, Final
 
 from ropewalk.app.callables.registry import Registry
-from ropewalk.app.database.rows.codecs import to_json
-from ropewalk.app.database.rows.origins import copy_of
+from ropewalk.app.database.rows.arguments.codecs import to_json
+from ropewalk.app.database.rows.models.origins import copy_of
 from ropewalk.coordination.workflows.limits import STEPS_MAX
 
 MOCK_RESULTS: Final[dict[bytes, object]] = {}

@@ -25,9 +25,9 @@ from ropewalk.app.callables.jobs import QueuedFunction
 from ropewalk.app.callables.registry import Registry
 from ropewalk.app.callables.streams import WRITE_PAUSE_S, AppendCall
 from ropewalk.app.database.messages import value_in
-from ropewalk.app.database.rows.codecs import INVALID, reason_of
-from ropewalk.app.database.rows.encodings import encoding_classes
-from ropewalk.app.database.rows.origins import copy_of
+from ropewalk.app.database.rows.arguments.codecs import INVALID, reason_of
+from ropewalk.app.database.rows.models.origins import copy_of
+from ropewalk.app.database.rows.serialization.encodings import encoding_classes
 from ropewalk.app.database.store.keys import IMMUTABLE
 from ropewalk.app.errors import Refuse
 from ropewalk.coordination.jobs.limits import STREAM_ITEM_BYTES_MAX, STREAM_ITEMS_AT_ONCE_MAX, VALUE_BYTES_MAX

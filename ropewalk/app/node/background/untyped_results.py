@@ -9,8 +9,8 @@ from contextlib import suppress
 from typing import Any
 
 from ropewalk.app.callables.calls.results import ResultCodec
-from ropewalk.app.database.rows.codecs import INVALID, Codec, to_json
-from ropewalk.app.database.rows.forms import contents, same
+from ropewalk.app.database.rows.arguments.codecs import INVALID, Codec, to_json
+from ropewalk.app.database.rows.models.forms import contents, same
 from ropewalk.app.errors import line_of
 from ropewalk.coordination.jobs.messages import FinalFailure
 

@@ -10,8 +10,8 @@ from typing import Any, get_type_hints
 
 from ropewalk.app.callables.calls.results import ResultCodec
 from ropewalk.app.callables.registry import Registry
-from ropewalk.app.database.rows.codecs import INVALID, Codec, reason_of
-from ropewalk.app.database.rows.forms import same
+from ropewalk.app.database.rows.arguments.codecs import INVALID, Codec, reason_of
+from ropewalk.app.database.rows.models.forms import same
 from ropewalk.app.errors import AppUsageError, line_of
 from ropewalk.coordination.jobs.value_sizes import size_problem
 

@@ -18,7 +18,7 @@ from ropewalk.app.callables.calls.functions import Command
 from ropewalk.app.callables.registry import Registry
 from ropewalk.app.database.evolution.missed_changes import Deploy
 from ropewalk.app.database.messages import Call
-from ropewalk.app.database.rows.fingerprints import moved_fields
+from ropewalk.app.database.rows.tables.fingerprints import moved_fields
 from ropewalk.app.database.store.overlay import scan
 from ropewalk.app.database.store.schema import QUEUE, QUEUE_END, ParameterTypes, Schema
 from ropewalk.app.database.transactions.inbox import ENTRIES, INBOX, INBOX_TAG, ORDERED

@@ -25,9 +25,9 @@ from ropewalk.app.database.evolution.chain import Unconvertible
 from ropewalk.app.database.evolution.conversion import STEP, convert
 from ropewalk.app.database.evolution.missed_changes import Deploy, forgotten_names
 from ropewalk.app.database.evolution.stamps import decoded, undeclared
-from ropewalk.app.database.rows.codecs import INVALID, reason_of, to_json
-from ropewalk.app.database.rows.data_keys import opened_json
-from ropewalk.app.database.rows.encodings import EncodingError
+from ropewalk.app.database.rows.arguments.codecs import INVALID, reason_of, to_json
+from ropewalk.app.database.rows.serialization.data_keys import opened_json
+from ropewalk.app.database.rows.serialization.encodings import EncodingError
 from ropewalk.app.database.store.schema import TableSchema
 from ropewalk.app.database.transactions.relays import relayed
 from ropewalk.app.state_machine.deploys.progress import with_progress

@@ -12,7 +12,7 @@ from urllib.parse import quote, unquote_to_bytes
 import msgspec
 
 from ropewalk.app.database.key_placement.routing import VALIDATED, RoutingRule
-from ropewalk.app.database.rows.codecs import INVALID
+from ropewalk.app.database.rows.arguments.codecs import INVALID
 from ropewalk.app.node.serving.url_arguments import ALL_AS_JSON
 from ropewalk.core.partitioning import Partitioning, hash_of, partition_of_hash
 

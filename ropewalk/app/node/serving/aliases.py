@@ -12,8 +12,8 @@ from typing import Any
 import msgspec
 
 from ropewalk.app.callables.calls.functions import Function
-from ropewalk.app.database.rows.classes import has_fields
-from ropewalk.app.database.rows.forms import contents
+from ropewalk.app.database.rows.models.classes import has_fields
+from ropewalk.app.database.rows.models.forms import contents
 from ropewalk.app.node.serving.schemas import result_member
 from ropewalk.core.json_layouts import decode_exactly
 

@@ -29,8 +29,8 @@ from ropewalk.app.callables.calls.functions import Function
 from ropewalk.app.callables.registry import Registry
 from ropewalk.app.database import messages
 from ropewalk.app.database.messages import KEY_REUSED
-from ropewalk.app.database.rows.field_schemas import row_schema, with_formats
-from ropewalk.app.database.rows.stored import is_stored_row
+from ropewalk.app.database.rows.arguments.field_schemas import row_schema, with_formats
+from ropewalk.app.database.rows.arguments.stored import is_stored_row
 from ropewalk.app.errors import Refuse
 from ropewalk.app.node.serving.revalidation import check_exported
 from ropewalk.core.callers import Caller

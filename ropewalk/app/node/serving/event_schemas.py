@@ -6,7 +6,7 @@ Checked by: tests/app/test_declared_events.py
 from typing import Any, cast
 
 from ropewalk.app.callables.registry import Registry
-from ropewalk.app.database.rows.codecs import Codec
+from ropewalk.app.database.rows.arguments.codecs import Codec
 from ropewalk.app.node.serving.type_schemas import result_type
 from ropewalk.core.event_fields import JsonSchema
 from ropewalk.http.openapi import COMPONENT

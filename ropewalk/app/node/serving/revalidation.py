@@ -13,9 +13,9 @@ import msgspec
 
 from ropewalk.app.callables.calls.functions import Function
 from ropewalk.app.callables.registry import Registry
-from ropewalk.app.database.rows.classes import RowClass
-from ropewalk.app.database.rows.codecs import Codec
-from ropewalk.app.database.rows.stored import is_stored_row
+from ropewalk.app.database.rows.arguments.codecs import Codec
+from ropewalk.app.database.rows.arguments.stored import is_stored_row
+from ropewalk.app.database.rows.models.classes import RowClass
 from ropewalk.app.errors import Refuse
 
 

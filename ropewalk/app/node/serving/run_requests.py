@@ -20,8 +20,8 @@ from ropewalk.app.callables.jobs import (
     outcome_in,
 )
 from ropewalk.app.database.messages import BLANKS, RESULT, RESULT_OUTDATED, Call
-from ropewalk.app.database.rows.codecs import to_json
-from ropewalk.app.database.rows.ignored import warn_once
+from ropewalk.app.database.rows.arguments.codecs import to_json
+from ropewalk.app.database.rows.models.ignored import warn_once
 from ropewalk.app.database.transactions.queue import EPOCH
 from ropewalk.app.node.serving.routes import response_of
 from ropewalk.app.node.serving.url_arguments import check_not_in_url

@@ -10,7 +10,7 @@ import msgspec
 
 from ropewalk.app.callables.calls.functions import Command, Function
 from ropewalk.app.callables.calls.refusals import COMMAND_CODES, QUERY_CODES
-from ropewalk.app.database.rows.codecs import INVALID
+from ropewalk.app.database.rows.arguments.codecs import INVALID
 from ropewalk.app.node.serving.type_schemas import argument_type, result_type
 from ropewalk.http.openapi import COMPONENT, Document, add_components
 from ropewalk.http.problems import ProblemBody

@@ -13,7 +13,7 @@ from typing import Any, get_args, get_origin
 
 import msgspec
 
-from ropewalk.app.database.rows.codecs import Codec
+from ropewalk.app.database.rows.arguments.codecs import Codec
 from ropewalk.http.openapi import COMPONENT, Document, reachable, renamed
 
 _Schema = dict[str, Any]

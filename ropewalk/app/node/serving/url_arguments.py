@@ -14,7 +14,7 @@ from urllib.parse import unquote
 import msgspec
 
 from ropewalk.app.callables.calls.functions import Function
-from ropewalk.app.database.rows.cells import choices_of, json_in
+from ropewalk.app.database.rows.arguments.cells import choices_of, json_in
 from ropewalk.app.errors import Refuse
 
 ALL_AS_JSON: Final = "$json"

@@ -9,9 +9,9 @@ from typing import Any
 
 import msgspec
 
-from ropewalk.app.database.rows.classes import RowClass
-from ropewalk.app.database.rows.codecs import INVALID, Codec
+from ropewalk.app.database.rows.arguments.codecs import INVALID, Codec
 from ropewalk.app.database.rows.definitions import TableDefinition
+from ropewalk.app.database.rows.models.classes import RowClass
 from ropewalk.app.database.store.keys import bounded, encode_key
 from ropewalk.errors import Rejected
 

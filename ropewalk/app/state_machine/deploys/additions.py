@@ -11,9 +11,9 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from ropewalk.app.database.rows.codec import RowCodec
-from ropewalk.app.database.rows.fingerprints import field_order
-from ropewalk.app.database.rows.forms import Form, OptionalForm
-from ropewalk.app.database.rows.records import RecordForm
+from ropewalk.app.database.rows.models.forms import Form, OptionalForm
+from ropewalk.app.database.rows.serialization.records import RecordForm
+from ropewalk.app.database.rows.tables.fingerprints import field_order
 from ropewalk.app.database.store.schema import Additions, TableSchema
 
 _LOWER_BOUNDS: Final = ("minimum", "exclusiveMinimum", "minLength", "minItems", "minProperties")

@@ -14,8 +14,8 @@ from ropewalk.app.database.evolution.chain import Migration, name_after
 from ropewalk.app.database.evolution.rows import number_in, row_type
 from ropewalk.app.database.evolution.shapes import name_of, names_in
 from ropewalk.app.database.evolution.stamps import decoded
-from ropewalk.app.database.rows.codecs import to_json
-from ropewalk.app.database.rows.fingerprints import class_names
+from ropewalk.app.database.rows.arguments.codecs import to_json
+from ropewalk.app.database.rows.tables.fingerprints import class_names
 from ropewalk.app.database.store.schema import AppliedMigration, Schema
 from ropewalk.app.state_machine.deploys.schema_history import way_back
 from ropewalk.core.codec import checksum

@@ -11,7 +11,7 @@ from pathlib import PurePath
 from typing import Any
 
 from ropewalk.app.database.rows.definitions import StoredTable
-from ropewalk.app.database.rows.legacy import Difference
+from ropewalk.app.database.rows.serialization.legacy import Difference
 
 
 def undecided_fields(table: StoredTable, row: Any, differences: Iterable[Difference]) -> dict[str, str]:

@@ -20,7 +20,7 @@ from ropewalk.app.callables.calls.functions import Function
 from ropewalk.app.callables.registry import Registry
 from ropewalk.app.database import messages
 from ropewalk.app.database.evolution.stamps import Stamp, packed
-from ropewalk.app.database.rows.origins import all_rows
+from ropewalk.app.database.rows.models.origins import all_rows
 from ropewalk.app.database.store.read_sets import join_reads, split_reads
 from ropewalk.app.database.store.schema import Schema
 from ropewalk.app.database.transactions.step_replies import run_in

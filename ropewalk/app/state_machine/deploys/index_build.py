@@ -14,8 +14,8 @@ from msgspec.structs import replace
 from ropewalk.app.database.limits import CONFLICTS_MAX, RECORD_RESULT_BYTES
 from ropewalk.app.database.rows.codec import MARK
 from ropewalk.app.database.rows.definitions import StoredIndex, StoredTable
-from ropewalk.app.database.rows.records import RecordForm
-from ropewalk.app.database.rows.unknown_fields import has_unknown_member
+from ropewalk.app.database.rows.serialization.records import RecordForm
+from ropewalk.app.database.rows.tables.unknown_fields import has_unknown_member
 from ropewalk.app.database.store.schema import GENERATION_BYTES, PREFIX_BYTES
 from ropewalk.core.codec import checksum
 

@@ -1,4 +1,4 @@
-"""Whether stored rows can stay as they are when their class gains fields or enum members: see `rows.missing_values`.
+"""Whether stored rows can stay as they are when their class gains fields or enum members: see `missing_values`.
 
 Promise:    a change needs no pass only if it can't fail on any row, and a pass would give each row the same values.
 Checked by: tests/app/test_missing_values.py
@@ -10,9 +10,9 @@ from typing import Any, cast
 
 import msgspec
 
-from ropewalk.app.database.rows.codecs import varying_defaults
+from ropewalk.app.database.rows.arguments.codecs import varying_defaults
 from ropewalk.app.database.rows.definitions import TableDefinition
-from ropewalk.app.database.rows.records import RecordForm
+from ropewalk.app.database.rows.serialization.records import RecordForm
 from ropewalk.app.database.store.schema import TableSchema
 from ropewalk.app.state_machine.deploys.additions import additions, other_changes
 

@@ -16,7 +16,7 @@ from ropewalk.app.database.evolution.losses import loss_between, lost_paths
 from ropewalk.app.database.limits import RECORD_RESULT_BYTES
 from ropewalk.app.database.rows.codec import MARK, TAG_BYTES
 from ropewalk.app.database.rows.definitions import StoredIndex, StoredTable
-from ropewalk.app.database.rows.forms import without_tags
+from ropewalk.app.database.rows.models.forms import without_tags
 from ropewalk.app.database.store.schema import GENERATION_BYTES, PREFIX_BYTES, Backfill
 from ropewalk.app.state_machine.deploys.index_build import note_if_refused
 

@@ -3,7 +3,7 @@
 A release that has led a partition before starts unchanged, if later ones have only added to it:
 
     they have added       the earlier release
-    a field               hides it, and keeps it in each row that it writes: see `rows.unknown_fields`
+    a field               hides it, and keeps it in each row that it writes: see `rows.tables.unknown_fields`
     an enum member        fails to read the rows that have it
     another bound         has its own again. If that is tighter, its start checks the rows
     an index              removes it, or maintains it if it is unique

@@ -23,9 +23,9 @@ from ropewalk.app.database.evolution.plans import ChangePlan, TypeTree
 from ropewalk.app.database.evolution.shapes import types_digest
 from ropewalk.app.database.evolution.stamps import AppStamp, Declared, Stamp, decoded
 from ropewalk.app.database.messages import Call
-from ropewalk.app.database.rows.classes import has_fields
 from ropewalk.app.database.rows.definitions import StoredTable, TableDefinition
-from ropewalk.app.database.rows.forms import contents, differences
+from ropewalk.app.database.rows.models.classes import has_fields
+from ropewalk.app.database.rows.models.forms import contents, differences
 from ropewalk.app.database.store.keys import END
 from ropewalk.app.database.store.overlay import Readable, scan
 from ropewalk.app.database.store.schema import Schema

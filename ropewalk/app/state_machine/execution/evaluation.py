@@ -38,11 +38,11 @@ from ropewalk.app.database.limits import (
     STAMPS_BYTES_MAX,
 )
 from ropewalk.app.database.messages import Call, Results, SeededCall
-from ropewalk.app.database.rows.codecs import INVALID
+from ropewalk.app.database.rows.arguments.codecs import INVALID
 from ropewalk.app.database.rows.definitions import StoredTable, TableDefinition
-from ropewalk.app.database.rows.encodings import SecretUse
-from ropewalk.app.database.rows.sealed_values import is_sealed
-from ropewalk.app.database.rows.unknown_fields import UnknownMember
+from ropewalk.app.database.rows.serialization.encodings import SecretUse
+from ropewalk.app.database.rows.serialization.sealed_values import is_sealed
+from ropewalk.app.database.rows.tables.unknown_fields import UnknownMember
 from ropewalk.app.database.store.overlay import Overlay
 from ropewalk.app.database.store.schema import KEY_EPOCH, ORIGIN, QUEUE, SCHEMA, SPLIT_PLAN, Schema, prefix_of
 from ropewalk.app.database.store.version_store import VersionStore

@@ -14,7 +14,7 @@ import msgspec
 from ropewalk.app.callables.calls.functions import Function
 from ropewalk.app.callables.registry import Registry
 from ropewalk.app.database.limits import IMPORT_RECORD_DAYS
-from ropewalk.app.database.rows.field_schemas import bare_type
+from ropewalk.app.database.rows.arguments.field_schemas import bare_type
 from ropewalk.app.database.store.keys import END
 from ropewalk.app.database.store.schema import JOURNAL
 from ropewalk.app.database.transactions.references import DeferringTransaction, check_new_references

@@ -16,12 +16,12 @@ from ropewalk.app.callables.registry import Registry
 from ropewalk.app.database.evolution.losses import lost_paths
 from ropewalk.app.database.limits import HISTORY_REMOVAL_BYTES
 from ropewalk.app.database.messages import Call
+from ropewalk.app.database.rows.arguments.codecs import reason_of
+from ropewalk.app.database.rows.changes.replaced_values import all_replaced, fields_before
 from ropewalk.app.database.rows.codec import MARK
-from ropewalk.app.database.rows.codecs import reason_of
 from ropewalk.app.database.rows.definitions import StoredTable
-from ropewalk.app.database.rows.forms import without_tags
-from ropewalk.app.database.rows.origins import remember
-from ropewalk.app.database.rows.replaced_values import all_replaced, fields_before
+from ropewalk.app.database.rows.models.forms import without_tags
+from ropewalk.app.database.rows.models.origins import remember
 from ropewalk.app.database.store.overlay import Readable
 from ropewalk.app.database.store.schema import SCHEMA, decode_schema
 from ropewalk.app.database.store.version_store import VersionStore

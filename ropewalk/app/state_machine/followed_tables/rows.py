@@ -20,7 +20,7 @@ from typing import Any, Final
 import msgspec
 
 from ropewalk.app.database.rows.definitions import TableDefinition, fitting_entries
-from ropewalk.app.database.rows.origins import remember, remember_argument
+from ropewalk.app.database.rows.models.origins import remember, remember_argument
 from ropewalk.app.database.store.keys import END
 from ropewalk.app.database.store.open_transaction import open_transaction
 from ropewalk.app.database.store.overlay import Readable, pages

@@ -16,11 +16,11 @@ import msgspec
 from msgspec import Raw
 
 from ropewalk.app.database.limits import DECIMAL_EXPONENT_MAX
-from ropewalk.app.database.rows.classes import RowClass
-from ropewalk.app.database.rows.codecs import INVALID, Codec
+from ropewalk.app.database.rows.arguments.codecs import INVALID, Codec
+from ropewalk.app.database.rows.arguments.layouts import alternatives, declared_fields
+from ropewalk.app.database.rows.arguments.postgres_cells import iso_duration
 from ropewalk.app.database.rows.definitions import TableDefinition
-from ropewalk.app.database.rows.layouts import alternatives, declared_fields
-from ropewalk.app.database.rows.postgres_cells import iso_duration
+from ropewalk.app.database.rows.models.classes import RowClass
 from ropewalk.app.database.store.keys import END, bounded, encode_key
 from ropewalk.core.codec import checksum
 

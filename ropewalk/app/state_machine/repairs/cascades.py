@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final
 
-from ropewalk.app.database.rows.reference_order import components
+from ropewalk.app.database.rows.constraints.reference_order import components
 from ropewalk.app.state_machine.repairs.messages import FindReferrers, StepReply
 
 _DOOMED: Final = """

@@ -14,12 +14,12 @@ from typing import Any, Final, cast
 import msgspec
 
 from ropewalk.app.database.evolution.losses import lost_paths
+from ropewalk.app.database.rows.changes.row_tracking import TrackedRow
 from ropewalk.app.database.rows.codec import MARK, TAG_BYTES
 from ropewalk.app.database.rows.definitions import StoredTable
-from ropewalk.app.database.rows.forms import without_tags
-from ropewalk.app.database.rows.origins import Origins
-from ropewalk.app.database.rows.records import RecordForm
-from ropewalk.app.database.rows.row_tracking import TrackedRow
+from ropewalk.app.database.rows.models.forms import without_tags
+from ropewalk.app.database.rows.models.origins import Origins
+from ropewalk.app.database.rows.serialization.records import RecordForm
 from ropewalk.app.database.store.keys import END, bounded, encode_key
 from ropewalk.app.database.transactions.queue import moment_of
 from ropewalk.app.database.transactions.transaction import Transaction, UnreadableRow

@@ -11,8 +11,8 @@ from typing import Any
 import msgspec
 
 from ropewalk.app.database.limits import REPAIR_STEP_BYTES, REPAIR_STEP_ROWS
+from ropewalk.app.database.rows.arguments.field_schemas import row_schema
 from ropewalk.app.database.rows.definitions import StoredTable
-from ropewalk.app.database.rows.field_schemas import row_schema
 from ropewalk.app.database.store.keys import END
 from ropewalk.app.database.store.overlay import scan
 from ropewalk.app.database.store.schema import GENERATION_BYTES

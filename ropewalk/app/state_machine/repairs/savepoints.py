@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import TypeVar
 
-from ropewalk.app.database.rows.codecs import reason_of
+from ropewalk.app.database.rows.arguments.codecs import reason_of
 from ropewalk.app.database.store.overlay import CommandOverlay
 from ropewalk.app.database.transactions.transaction import CURRENT, Transaction
 from ropewalk.app.errors import Refuse

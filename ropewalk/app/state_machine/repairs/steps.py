@@ -18,7 +18,7 @@ import msgspec
 from ropewalk.app.database.limits import REPAIR_UNDO_DAYS, RESULT_BYTES_MAX
 from ropewalk.app.database.rows.codec import MARK
 from ropewalk.app.database.rows.definitions import StoredTable
-from ropewalk.app.database.rows.origins import remember
+from ropewalk.app.database.rows.models.origins import remember
 from ropewalk.app.database.store.schema import GENERATION_BYTES
 from ropewalk.app.database.transactions.expired_rows import is_hidden
 from ropewalk.app.database.transactions.queue import nanoseconds

@@ -6,7 +6,7 @@ import msgspec
 
 from ropewalk.app.database.limits import REPAIR_STEP_BYTES
 from ropewalk.app.database.rows.definitions import StoredTable, shown
-from ropewalk.app.database.rows.unknown_fields import UnknownMember
+from ropewalk.app.database.rows.tables.unknown_fields import UnknownMember
 from ropewalk.app.database.store.overlay import Overlay, pages
 from ropewalk.app.database.store.schema import GENERATION_BYTES
 from ropewalk.app.database.transactions.transaction import Deferred, Transaction, UnreadableRow

@@ -35,8 +35,8 @@ from ropewalk.app.database.limits import (
     WAITING_COMMANDS_MAX,
 )
 from ropewalk.app.database.messages import Call
+from ropewalk.app.database.rows.changes.row_tracking import TrackedRow
 from ropewalk.app.database.rows.definitions import StoredTable
-from ropewalk.app.database.rows.row_tracking import TrackedRow
 from ropewalk.app.database.store.overlay import CommandOverlay
 from ropewalk.app.database.store.schema import QUEUE, SCHEMA, Schema, SchemaReport, decode_schema
 from ropewalk.app.database.transactions import queue

@@ -15,9 +15,9 @@ from ropewalk.app.database.key_placement.placement import Content, Keyspace, Pla
 from ropewalk.app.database.key_placement.view import GROUPS, Pairs, Scan
 from ropewalk.app.database.limits import COMMAND_TIMEOUT_S, RECORD_RESULT_BYTES
 from ropewalk.app.database.messages import MID_DEPLOY
+from ropewalk.app.database.rows.changes.replaced_values import keep_replaced
 from ropewalk.app.database.rows.definitions import UNREADABLE, StoredTable
-from ropewalk.app.database.rows.replaced_values import keep_replaced
-from ropewalk.app.database.rows.unknown_fields import UnknownMember
+from ropewalk.app.database.rows.tables.unknown_fields import UnknownMember
 from ropewalk.app.database.store.overlay import Overlay, Readable
 from ropewalk.app.database.store.schema import LOCKS, PREFIX_BYTES, QUEUE
 from ropewalk.app.database.store.version_store import VersionStore

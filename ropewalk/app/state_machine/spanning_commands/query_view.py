@@ -18,8 +18,8 @@ import msgspec
 from ropewalk.app.database.key_placement.placement import Keyspace, Placement
 from ropewalk.app.database.key_placement.view import GROUPS, Pairs, Scan, View
 from ropewalk.app.database.messages import MID_DEPLOY
+from ropewalk.app.database.rows.changes.row_tracking import TrackedRow
 from ropewalk.app.database.rows.definitions import StoredTable
-from ropewalk.app.database.rows.row_tracking import TrackedRow
 from ropewalk.app.database.store.overlay import Overlay, Readable
 from ropewalk.app.database.store.read_sets import RecordingStore
 from ropewalk.app.database.store.schema import PREFIX_BYTES

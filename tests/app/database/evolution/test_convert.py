@@ -10,7 +10,7 @@ import pytest
 from pydantic import AfterValidator
 
 from ropewalk.app import AppUsageError, Migration
-from ropewalk.app.database.rows.forms import same
+from ropewalk.app.database.rows.models.forms import same
 from ropewalk.errors import Rejected
 from tests.app.database.evolution.test_matrix import AB, BA, INSERTED, MONEY, STATE, data, model, times_100
 from tests.app.database.evolution.test_migrations import after, migrating, store

@@ -22,7 +22,7 @@ from pydantic import Field, create_model
 from ropewalk import App, Flow
 from ropewalk.app import Migration
 from ropewalk.app.callables.calls.functions import Options
-from ropewalk.app.database.rows.codecs import to_json
+from ropewalk.app.database.rows.arguments.codecs import to_json
 from ropewalk.coordination.jobs.messages import RetryJobs
 from ropewalk.coordination.workflows.flow import WorkflowUsageError
 from ropewalk.errors import Rejected, RopewalkError

@@ -4,7 +4,7 @@ import time
 
 import msgspec
 
-from ropewalk.app.database.rows.data_keys import current_key
+from ropewalk.app.database.rows.serialization.data_keys import current_key
 from ropewalk.app.database.store.schema import KEY_RING, KEY_RING_END, STEP_REPLIES, STEP_REPLIES_END
 from ropewalk.app.database.transactions.step_replies import Run, with_run
 from ropewalk.app.state_machine.machine import AppMachine

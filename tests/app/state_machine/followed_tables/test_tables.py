@@ -9,7 +9,7 @@ from random import Random
 import pytest
 
 from ropewalk import Refuse
-from ropewalk.app.database.rows.codecs import to_json
+from ropewalk.app.database.rows.arguments.codecs import to_json
 from ropewalk.app.database.store.keys import END, encode_key
 from ropewalk.app.database.store.schema import UNFIT_END, UNFIT_TABLES
 from ropewalk.app.errors import AppUsageError

@@ -15,7 +15,7 @@ from pydantic import AfterValidator, BaseModel, Field, StringConstraints
 
 from ropewalk import App, Refuse
 from ropewalk.app.database.limits import RESULT_BYTES_MAX
-from ropewalk.app.database.rows.codecs import Codec
+from ropewalk.app.database.rows.arguments.codecs import Codec
 from ropewalk.app.database.store.keys import encode_key
 from ropewalk.app.database.store.overlay import Overlay
 from ropewalk.app.state_machine.spanning_commands import retries

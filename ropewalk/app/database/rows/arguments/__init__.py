@@ -1,0 +1,1 @@
+"""The JSON of arguments and results, and their values in the cells of CSV files."""

@@ -1,0 +1,1 @@
+"""The rows that a function may have changed, and their earlier contents."""

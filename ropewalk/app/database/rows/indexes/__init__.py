@@ -1,0 +1,1 @@
+"""Lookups in indexes: ranges of keys, cursors, totals, words and vectors."""

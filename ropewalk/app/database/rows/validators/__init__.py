@@ -1,0 +1,1 @@
+"""The validation of changed rows. Begin with `validation`."""
