@@ -56,7 +56,7 @@ first-programs all-programs:
 	@if [ "$$(id -u)" = 0 ] && command -v apt-get > /dev/null; then $(PYTHON) tests/programs.py $(if $(filter first-%,$@),--first-tier) || true; fi
 
 uncompiled: .venv/ready  ## the tests of the compiled modules, with their source instead
-	ROPEWALK_COMPILED=0 $(BIN)/python -m pytest -q -n 2 --dist worksteal tests/app/test_timeouts.py $$($(BIN)/python -m tools.compile --tests)
+	ROPEWALK_COMPILED=0 $(BIN)/python -m pytest -q -n 2 --dist worksteal tests/app/database/transactions/test_timeouts.py $$($(BIN)/python -m tools.compile --tests)
 
 quick: compile .venv/collected  ## a sample of the tests, with no outside program; TEST=tests/app for its cheap tests that start no process
 	@$(COMPILE_LEDGER)
@@ -99,7 +99,7 @@ newest:  ## the cheap tests that start no process, with the newest release of ev
 NEWEST_PYTHON := $(or $(shell python3.14 -c 'import sys; print(sys.executable)' 2> /dev/null),.tools/python3.14/bin/python)
 EXAMPLE_TESTS := tests/benchmarks/test_tpcc.py tests/http/test_router.py tests/test_fastapi.py
 # All tests of apps would take CI too near its limit. These start servers, and read what earlier releases stored.
-APP_TESTS := tests/app/test_eager_tasks.py tests/app/test_earlier_rows.py tests/app/test_running.py tests/app/test_web.py
+APP_TESTS := tests/app/embedding/test_eager_tasks.py tests/app/database/rows/test_earlier_rows.py tests/app/embedding/test_running.py tests/app/embedding/test_web.py
 
 newest-python: export EARLIER_PYTHON := $(CURDIR)/$(BIN)/python
 newest-python: $(NEWEST_PYTHON) .venv/ready  ## apps and examples on Python 3.14; APP_TESTS=FILES runs all tests of these

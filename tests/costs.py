@@ -1,6 +1,6 @@
 """The measured cost of tests, which `pytest --measure` writes to `costs.txt`, and how many cases each tier affords.
 
-    tests/app/test_web.py                               a file
+    tests/app/embedding/test_web.py                               a file
       test_a_restart_keeps_rows 1.2 0.4 curl python     seconds a case, seconds of shared fixtures, programs
 
 A test that is cheap and starts no process has no line.

@@ -1,6 +1,6 @@
 """An app's two kinds of errors: refusals, which are answers, and mistakes in its code.
 
-Checked by: tests/app/test_mistakes.py
+Checked by: tests/app/callables/test_mistakes.py
 """
 
 import inspect

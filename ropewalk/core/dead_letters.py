@@ -12,7 +12,7 @@ While they fit into a snapshot, that lists them as earlier releases did, and tho
 
 Pure:       no I/O, clock or randomness.
 Promise:    memory does not grow with the number or the size of dead letters, and none is dropped for a limit.
-Checked by: tests/core/test_dead_letters.py, tests/app/test_many_dead_letters.py
+Checked by: tests/core/test_dead_letters.py, tests/app/state_machine/execution/test_many_dead_letters.py
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

@@ -10,7 +10,7 @@ stored reply doesn't say whose it is. So the leader looks under the earlier id i
 
 Pure:       no I/O, clock or randomness.
 Promise:    earlier ids are never logged; a leader of an earlier release ignores them.
-Checked by: tests/app/test_upgraded_retries.py
+Checked by: tests/app/callables/test_upgraded_retries.py
 """
 
 from collections.abc import Sequence

@@ -5,7 +5,7 @@ of a dict. The empty path is the data itself.
 
 Pure:       no I/O, clock or randomness.
 Not given:  a verdict on a place where a schema allows any members.
-Checked by: tests/app/test_event_contracts.py
+Checked by: tests/app/node/background/test_event_contracts.py
 """
 
 from collections.abc import Iterator, Mapping, Sequence, Set

@@ -4,7 +4,7 @@ A layout is plain data, so that a state machine can compare values without the c
 
 Pure:       no I/O, clock or randomness.
 Promise:    documents with the same canonical form differ only in order, aliases and defaults.
-Checked by: tests/app/test_equal_calls.py
+Checked by: tests/app/callables/test_equal_calls.py
 """
 
 from collections.abc import Iterator, Sequence

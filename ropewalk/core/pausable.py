@@ -2,7 +2,7 @@
 
 `host.time_slices.run_in_slices` lets an event loop run at those points. Calling the function alone does nothing.
 
-Checked by: tests/app/test_sliced_checks.py
+Checked by: tests/app/node/preflight/test_sliced_checks.py
 """
 
 from collections.abc import Generator

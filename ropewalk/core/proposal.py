@@ -13,7 +13,8 @@ log too.
 
 Promise:    each reply, including a refusal, is sent only if its record counts; a request id takes effect once.
 Not given:  that a command runs only once. If its record doesn't count, a retry runs it again, so it must do no I/O.
-Checked by: tests/app/test_calls.py, tests/app/test_simulation.py, tests/testing/canaries/test_apps.py
+Checked by: tests/app/state_machine/test_calls.py, tests/app/state_machine/test_simulation.py,
+            tests/testing/canaries/test_apps.py
 """
 
 from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping, Sequence

@@ -2,7 +2,7 @@
 
 Since Python 3.14 such names need no quotes (PEP 649), and `inspect.signature` raises NameError for them by default.
 
-Checked by: tests/app/test_python_versions.py
+Checked by: tests/app/callables/test_python_versions.py
 """
 
 import inspect

@@ -7,7 +7,7 @@ A mark is a number under a key. It is stored as a mailbox sender without message
 saves it, and it only grows. A renamed source keeps its stored name, so code with either name has the same position.
 
 Promise:    these keys are stored. A position is never copied, so two names can't both deliver an event.
-Checked by: tests/app/test_renamed_sources.py
+Checked by: tests/app/node/background/test_renamed_sources.py
 """
 
 import re

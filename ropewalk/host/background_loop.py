@@ -1,7 +1,7 @@
 """An event loop in a background thread, which holds one async resource for code without asyncio.
 
 Promise:    any thread may use it; a forked process never touches its parent's loop, and opens its own resource.
-Checked by: tests/http/test_blocking_client.py, tests/app/test_running.py
+Checked by: tests/http/test_blocking_client.py, tests/app/embedding/test_running.py
 """
 
 import asyncio

@@ -3,7 +3,7 @@
 `asyncio.run_coroutine_threadsafe` costs a task, two futures and two wake-ups for each.
 
 Promise:    each caller that still waits gets one outcome, also if the handoff is closed.
-Checked by: tests/app/test_call_batches.py
+Checked by: tests/app/node/client/test_call_batches.py
 """
 
 import asyncio

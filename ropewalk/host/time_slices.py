@@ -5,7 +5,8 @@
 A pause is two turns of an idle loop, and at least as long as a short slice on a busy one. All functions of a loop
 take turns, so a pause follows each slice however many run. If it leaves no work, the next slice is longer.
 
-Checked by: tests/host/test_time_slices.py, tests/app/test_long_queries.py, test_sliced_checks.py
+Checked by: tests/host/test_time_slices.py, tests/app/state_machine/test_long_queries.py,
+            tests/app/node/preflight/test_sliced_checks.py
 """
 
 import asyncio

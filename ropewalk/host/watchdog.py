@@ -9,7 +9,7 @@ garbage collector, which would swallow the exception, gets a grace period.
 
 Promise:    `Interrupted` is raised only inside `run`; a function that exceeds its limit never returns a result.
 Not given:  interrupting native code that doesn't check for signals, or a loop that catches every BaseException.
-Checked by: tests/app/test_timeouts.py
+Checked by: tests/app/database/transactions/test_timeouts.py
 """
 
 import ctypes

@@ -2,7 +2,7 @@
 
 Unlike an HTTP proxy it keeps the caller's address and headers as they are, so access rules decide alike on both ends.
 
-Checked by: tests/app/test_workers.py, tests/http/test_asgi_tunnel.py
+Checked by: tests/app/embedding/test_workers.py, tests/http/test_asgi_tunnel.py
 """
 
 from contextlib import suppress

@@ -1,7 +1,7 @@
 """Exceptions of a user's code, grouped by function, type and line.
 
 Promise:    a process keeps at most `GROUPS_MAX` groups of an app, and drops the one that has been quiet longest.
-Checked by: tests/app/test_exceptions.py
+Checked by: tests/app/callables/test_exceptions.py
 """
 
 from typing import Annotated, Final, Literal, Self

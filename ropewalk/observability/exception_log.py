@@ -1,7 +1,7 @@
 """Logs the exceptions of a user's code with their tracebacks, within a rate limit, and passes them to Sentry.
 
 Promise:    a flood of one error doesn't hide another.
-Checked by: tests/app/test_exceptions.py
+Checked by: tests/app/callables/test_exceptions.py
 """
 
 import logging

@@ -4,7 +4,7 @@
     meter.returned += 1                      or `meter.refused += 1`, or `meter.report(error, …)`
     meter.time(took_s)
 
-Checked by: tests/app/test_exceptions.py, tests/console/test_app_pages.py
+Checked by: tests/app/callables/test_exceptions.py, tests/console/test_app_pages.py
 """
 
 from bisect import bisect

@@ -3,7 +3,7 @@
 Promise:    the user, tags and breadcrumbs that one attempt sets appear in no other attempt's events.
             An attempt starts without the user and the breadcrumbs of earlier commands.
             The user that a command or query sets appears only in its own events.
-Checked by: tests/app/test_exceptions.py
+Checked by: tests/app/callables/test_exceptions.py
 """
 
 import sys

@@ -1,7 +1,7 @@
 """Tracebacks as bounded data, with the user's frames marked.
 
 Promise:    no local variable is read.
-Checked by: tests/app/test_exceptions.py, tests/app/test_stored_tracebacks.py
+Checked by: tests/app/callables/test_exceptions.py, tests/app/callables/test_stored_tracebacks.py
 """
 
 import inspect

@@ -4,7 +4,7 @@ Long-lived objects are frozen, so that collections skip them. But a replica has 
 freed once it has moved to another node. After such moves, one collection visits the frozen objects too.
 Inside a user's web server nothing is frozen, and collections only become rarer.
 
-Checked by: tests/cli/test_garbage_collector.py, tests/app/test_web.py
+Checked by: tests/cli/test_garbage_collector.py, tests/app/embedding/test_web.py
 """
 
 import asyncio

@@ -26,7 +26,7 @@ from ropewalk.app.node.serving.routes import path_of
 from ropewalk.app.state_machine.machine import AppMachine
 from ropewalk.errors import Bug
 from tests.app.database.constraints.test_rules import running
-from tests.app.test_web import TestClient
+from tests.app.embedding.test_web import TestClient
 
 NOW = datetime(2027, 1, 1, tzinfo=UTC)
 

@@ -19,8 +19,8 @@ from ropewalk.access.token_claims import holder_of
 from ropewalk.app import AppUsageError
 from ropewalk.text.decoding import decode
 from tests.access.secured import access_folder
-from tests.app.test_import import rows
-from tests.app.test_import_runs import sent_by
+from tests.app.data_tools.test_import import rows
+from tests.app.data_tools.test_import_runs import sent_by
 from tests.events.kafka.test_handlers import ENVELOPE, STRUCTURED, TOPIC, subscriber
 
 # Kafka.

@@ -24,7 +24,7 @@ from ropewalk.app.database.transactions import key_ring
 from ropewalk.http.server import serving
 from ropewalk.runtime.service.operations import WORKER_RELEASE
 from tests import patient_httpx as httpx
-from tests.app.test_cancelled_timers import load_sample
+from tests.app.database.transactions.test_cancelled_timers import load_sample
 
 OLD, NEW = (Fernet(base64.urlsafe_b64encode(bytes([n]) * 32)) for n in (1, 2))
 SECRET = "migraine"

@@ -21,7 +21,7 @@ from ropewalk.app.database.store.keys import encode_key
 from ropewalk.errors import Rejected
 from ropewalk.runtime.backups.restore import read_backup, restore
 from tests.app.bank import bank
-from tests.app.test_deploys import times_100, version
+from tests.app.state_machine.deploys.test_deploys import times_100, version
 
 SAMPLE = Path(__file__).parent / "stored" / "bank.backup"
 WRITTEN_NS = 1_798_761_600 * 10**9

@@ -25,9 +25,9 @@ from ropewalk.coordination.workflows.state import Value
 from ropewalk.coordination.workflows.unclaimed import claim
 from ropewalk.core import decode_value
 from ropewalk.testing.virtual_time import run_virtual
+from tests.app.database.rows.test_history_upgrades import books, deploy, stored
+from tests.app.state_machine.execution.test_scheduler import Queue
 from tests.app.state_machine.followed_tables.rentals import linked
-from tests.app.test_history_upgrades import books, deploy, stored
-from tests.app.test_scheduler import Queue
 from tests.waiting import until
 
 WRITTEN = datetime(2027, 1, 1, tzinfo=UTC)

@@ -31,9 +31,9 @@ from ropewalk.core import decode_value
 from ropewalk.core.machine import Event
 from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.testing.virtual_time import run_virtual
+from tests.app.callables.jobs.test_streams import items_of
 from tests.app.database.constraints.test_late_timers import stored
 from tests.app.state_machine.followed_tables.rentals import linked, put, rentals
-from tests.app.test_streams import items_of
 
 WRITTEN = datetime(2027, 1, 1, tzinfo=UTC)
 HEX = Encoded(base64.b16encode, base64.b16decode)

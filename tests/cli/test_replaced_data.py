@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from ropewalk.errors import Rejected
-from tests.app.test_restored_work import BACKUP
+from tests.app.callables.jobs.test_restored_work import BACKUP
 from tests.cli.archived_app import add, app
 from tests.cli.running import ropewalk, running
 from tests.cli.test_archive import SERVE, numbers_in, run, wait_archived
@@ -80,7 +80,7 @@ def test_a_backup_of_an_earlier_release_is_kept_under_another_name(tmp_path):
     (file := tmp_path / "backup").write_bytes(earlier := BACKUP.read_bytes())
     with running(*SERVE) as node:
         assert "has other data" in run("backup", file, "--url", node.url, code=1)
-    with running("serve", "tests.app.test_restored_work:app") as node:
+    with running("serve", "tests.app.callables.jobs.test_restored_work:app") as node:
         kept = [json.loads(run("backup", file, "--url", node.url, "--json"))["kept"] for _ in range(2)]
     assert (Path(kept[0]).read_bytes(), kept[1]) == (earlier, None)
 

@@ -12,7 +12,7 @@ from ropewalk.coordination.jobs.worker import running_jobs
 from ropewalk.core.callers import Caller
 from ropewalk.errors import Failed
 from ropewalk.storage.local.shared_memory import SharedMemory
-from tests.app.test_exceptions import faulty_app
+from tests.app.callables.test_exceptions import faulty_app
 from tests.console.consoles import consoled
 
 

@@ -24,7 +24,7 @@ from ropewalk.console.masking import masked
 from ropewalk.coordination.private_fields import HIDDEN
 from tests.access import test_console as guarded
 from tests.app.bank import KINDS
-from tests.app.test_history import books
+from tests.app.database.transactions.test_history import books
 from tests.cli.running import ropewalk, running
 from tests.console.consoles import JSON, consoled, form_of
 from tests.console.test_browser import AXE, arrive, go_to, press

@@ -6,7 +6,7 @@ import ssl
 import pytest
 
 from tests import patient_httpx as httpx
-from tests.app.test_export import run
+from tests.app.data_tools.test_export import run
 from tests.deploy.containers import ADDRESSES, REGIONS, Containers, rendered
 from tests.deploy.test_files import said
 from tests.systems.commerce.checkout.shops import GOODS

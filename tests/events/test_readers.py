@@ -30,7 +30,7 @@ from ropewalk.storage import EventsKept
 from ropewalk.storage.indexes import event_history
 from ropewalk.storage.local.memory import MemoryEngine, MemorySegmentStore
 from ropewalk.testing.virtual_time import run_virtual
-from tests.app.test_connected import Seat
+from tests.app.node.background.test_connected import Seat
 from tests.events.test_subscriptions import counting, sales, sell_all, wait_for
 from tests.events.webhooks.shop import numbered
 from tests.events.webhooks.test_deliveries import play

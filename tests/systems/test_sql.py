@@ -15,7 +15,7 @@ from ropewalk.systems.logistics.places.visits import Visit, changed, ended_visit
 from ropewalk.systems.payments.ach import samples
 from tests import patient_httpx as httpx
 from tests.app.data_tools.sql.conftest import database, file, target  # noqa: F401
-from tests.app.test_export import run
+from tests.app.data_tools.test_export import run
 from tests.cli.running import running
 from tests.preloaded import Forked
 from tests.systems.commerce.checkout.shops import GOODS, SHOP, lines, paying, shipping

@@ -4,7 +4,7 @@
     placed.publish(order.id, Placed(euros=10))
 
 Promise:    an app that declares any kind publishes only declared kinds, with the fields of their types.
-Checked by: tests/app/test_declared_events.py
+Checked by: tests/app/callables/test_declared_events.py
 """
 
 from collections.abc import Mapping

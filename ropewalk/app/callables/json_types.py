@@ -10,7 +10,7 @@
 The value itself stays JSON, which any release and any `type=` can read. An object is described as its dict of fields.
 
 Promise:    this form is stored.
-Checked by: tests/app/test_stored_values.py
+Checked by: tests/app/database/rows/test_stored_values.py
 """
 
 from collections.abc import Callable, Mapping

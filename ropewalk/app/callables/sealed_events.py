@@ -1,6 +1,6 @@
 """Events with `Encoded` fields. They are sealed wherever they wait, and their readers get them in the clear.
 
-Checked by: tests/app/test_stored_values.py
+Checked by: tests/app/database/rows/test_stored_values.py
 """
 
 import logging

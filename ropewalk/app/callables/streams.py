@@ -5,7 +5,7 @@
 
 The job queue stores streams: see `ropewalk.coordination.jobs.streams`. A reader makes one long poll after another.
 
-Checked by: tests/app/test_streams.py
+Checked by: tests/app/callables/jobs/test_streams.py
 """
 
 import asyncio

@@ -3,7 +3,7 @@
 A reply is one byte for its kind, and JSON: `=` and the function's result, `!` and a refusal, or `~` and the reason
 why the call may be sent again.
 
-Checked by: tests/app/test_calls.py
+Checked by: tests/app/state_machine/test_calls.py
 """
 
 from typing import TYPE_CHECKING, Final

@@ -7,7 +7,7 @@ store this array, and nodes of every release decode it as three items. So those 
 A refusal that may quote a secret shows only its code and status. Its `Subclass` has all of it, sealed.
 
 Promise:    this form is stored. No code of the subclass runs when it is restored, and no module is imported.
-Checked by: tests/app/test_refusal_classes.py
+Checked by: tests/app/node/serving/test_refusal_classes.py
 """
 
 import sys

@@ -1,6 +1,6 @@
 """What `App.open` returns: a context manager for `async with`, and for `with` by way of a background thread.
 
-Checked by: tests/app/test_running.py
+Checked by: tests/app/embedding/test_running.py
 """
 
 import threading

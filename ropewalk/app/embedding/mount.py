@@ -5,7 +5,7 @@ It removes the prefix from the path, notes it in the scope for links, and passes
 Promise:    no command, query or job can be called through it, unless `imports` is set, and only a verified operator
             can start a workflow; all but the status of `/health` needs the local key, unless `allow` or the app's
             access folder admits the caller.
-Checked by: tests/app/test_web.py
+Checked by: tests/app/embedding/test_web.py
 """
 
 import inspect

@@ -2,7 +2,7 @@
 
 The console has a log and tasks of its own, so it starts only in programs that serve it.
 
-Checked by: tests/app/test_web.py
+Checked by: tests/app/embedding/test_web.py
 """
 
 import asyncio

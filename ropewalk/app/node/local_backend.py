@@ -1,6 +1,6 @@
 """An app that runs inside the calling process: the node, and the calls that reach it from any thread or event loop.
 
-Checked by: tests/app/test_calls.py
+Checked by: tests/app/state_machine/test_calls.py
 """
 
 import asyncio

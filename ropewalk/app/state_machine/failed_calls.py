@@ -6,7 +6,7 @@ An online split leaves a dead letter behind, so any partition may have it. A tom
 code. It releases the call's `transactions.retry_permits`, which may need locks, and the leader then reports it.
 
 Pure:       no I/O, clock or randomness.
-Checked by: tests/app/test_cancelled_timers.py
+Checked by: tests/app/database/transactions/test_cancelled_timers.py
 """
 
 from collections.abc import Sequence

@@ -1,6 +1,6 @@
 """The findings of an app's partition: stalled and parked work, and splits.
 
-Checked by: tests/app/test_attention.py
+Checked by: tests/app/node/background/test_attention.py
 """
 
 from collections.abc import Iterator

@@ -6,7 +6,7 @@
 
 After a long run, the next call of that query skips its probe, which would only be thrown away: see `LongRuns`.
 
-Checked by: tests/app/test_long_queries.py
+Checked by: tests/app/state_machine/test_long_queries.py
 """
 
 from asyncio import CancelledError

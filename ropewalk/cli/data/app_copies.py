@@ -1,6 +1,6 @@
 """`ropewalk export` and `ropewalk schema check`, which work on a copy of a running app's data, or of a backup.
 
-Checked by: tests/app/test_export.py, test_release_gate.py
+Checked by: tests/app/data_tools/test_export.py, test_release_gate.py
 """
 
 from collections.abc import Callable, Collection, Iterator

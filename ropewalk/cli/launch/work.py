@@ -1,7 +1,7 @@
 """`ropewalk work MODULE:APP`: runs an app's jobs and workflows for nodes that are elsewhere.
 
 Promise:    on SIGTERM or SIGINT it takes no more jobs, and finishes or hands back those that it has.
-Checked by: tests/app/test_jobs.py
+Checked by: tests/app/callables/jobs/test_jobs.py
 """
 
 from collections.abc import Sequence

@@ -1,6 +1,6 @@
 """The part of `ropewalk prove`'s report that says how much of an app the simulations have reached.
 
-Checked by: tests/app/test_prove.py, test_prove_workflows.py
+Checked by: tests/app/proving/test_prove.py, test_prove_workflows.py
 """
 
 from collections import Counter

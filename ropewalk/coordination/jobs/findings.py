@@ -1,7 +1,7 @@
 """What needs attention in a job queue: pauses, failed jobs, and due jobs that nothing starts.
 
 Pure:       no I/O, clock or randomness.
-Checked by: tests/app/test_attention.py
+Checked by: tests/app/node/background/test_attention.py
 """
 
 from collections.abc import Iterator

@@ -1,6 +1,6 @@
 """`RetryAfter`, with which a failed attempt of a job or a step names the pause before the next.
 
-Checked by: tests/app/test_provider_limits.py
+Checked by: tests/app/callables/jobs/test_provider_limits.py
 """
 
 import math

@@ -3,7 +3,7 @@
 Shards cost a log each, so the queue's leader opens them only once it is busy. The balancer then gives each process
 one, as it evens out the leaders of any service.
 
-Checked by: tests/app/test_job_shards.py
+Checked by: tests/app/callables/jobs/test_job_shards.py
 """
 
 import asyncio

@@ -4,7 +4,7 @@ A journal alone can't tell a reworded mail from one that a deploy has removed, s
 step's first entry records its call site, and later code compares that with its own.
 
 Promise:    the bytes of a call site are stored. Without the source, or in a helper or a task, a step has none.
-Checked by: tests/app/test_edited_workflows.py
+Checked by: tests/app/callables/workflows/test_edited_workflows.py
 """
 
 import ast

@@ -3,7 +3,7 @@
 It reads the list of runs once in a term. A run that starts or wakes later has an activation that no worker takes, so
 after that it watches only the dropped workflows' queues.
 
-Checked by: tests/app/test_dropped_workflows.py
+Checked by: tests/app/callables/workflows/test_dropped_workflows.py
 """
 
 import asyncio

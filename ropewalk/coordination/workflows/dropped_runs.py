@@ -4,7 +4,7 @@ Their code is gone, so nothing can continue or undo them. They have an index of 
 need attention, and these don't. `drop_watch` finds them.
 
 Pure:       no I/O, clock or randomness.
-Checked by: tests/app/test_dropped_workflows.py
+Checked by: tests/app/callables/workflows/test_dropped_workflows.py
 """
 
 from collections.abc import Collection, Iterator, Mapping

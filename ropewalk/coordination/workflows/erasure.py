@@ -1,7 +1,7 @@
 """The rules for a run that a command forgets: it is cancelled, and deleted at its end with all that it has started.
 
 Pure:       no I/O, clock or randomness.
-Checked by: tests/app/test_forget.py
+Checked by: tests/app/callables/workflows/test_forget.py
 """
 
 from collections.abc import Mapping

@@ -5,7 +5,7 @@ operator discards them, as dead letters do. They outlive their run.
 
 Pure:       no I/O, clock or randomness.
 Promise:    each incident is kept; a repeated one only once, unless it is a queued signal, or a command's.
-Checked by: tests/app/test_incidents.py, tests/coordination/workflows/test_dispatch.py
+Checked by: tests/app/callables/workflows/test_incidents.py, tests/coordination/workflows/test_dispatch.py
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence

@@ -4,7 +4,7 @@ Code that has gained a field can compute the digest that earlier code has record
 after a revert. But if that field was empty, both have the same lean digest.
 
 Promise:    this digest is stored.
-Checked by: tests/app/test_edited_workflows.py, test_ordinary_programs.py
+Checked by: tests/app/callables/workflows/test_edited_workflows.py, tests/app/test_ordinary_programs.py
 """
 
 import re

@@ -6,7 +6,7 @@
 A sleep is treated alike while its run has a wait, since the two may race.
 
 Pure:       no I/O, clock or randomness.
-Checked by: tests/app/test_deadlines.py, tests/coordination/workflows/test_dispatch.py
+Checked by: tests/app/callables/workflows/test_deadlines.py, tests/coordination/workflows/test_dispatch.py
 """
 
 from collections.abc import Mapping

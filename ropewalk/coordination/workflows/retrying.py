@@ -3,7 +3,7 @@
 Only the workers of an app report such steps, since its retries go on for hours.
 
 Pure:       no I/O, clock or randomness.
-Checked by: tests/app/test_long_retries.py
+Checked by: tests/app/callables/jobs/test_long_retries.py
 """
 
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,7 @@
 """The task of each process that runs the new runs of the `shards` that it leads, or hands them to the job queue.
 
 Promise:    a run begins here only if its queue would give it to this worker, and that has room.
-Checked by: tests/app/test_run_shards.py
+Checked by: tests/app/callables/workflows/test_run_shards.py
 """
 
 import asyncio

@@ -7,7 +7,7 @@ journal's order, so every replay agrees. `RECEIVED` then tells the machine, whic
 
 Pure:       no I/O, clock or randomness.
 Promise:    a signal goes to one wait, never to one that has ended, and in order unless it has missed a deadline.
-Checked by: tests/app/test_queued_signals.py
+Checked by: tests/app/callables/workflows/test_queued_signals.py
 """
 
 from collections import Counter, defaultdict

@@ -10,7 +10,7 @@
 The replay goes on to the journal's end, and starts nothing. So the STUCK entry can list all changes, and an
 operator's `retry --accept` accepts exactly those.
 
-Checked by: tests/app/test_edited_workflows.py
+Checked by: tests/app/callables/workflows/test_edited_workflows.py
 """
 
 from collections.abc import Iterable

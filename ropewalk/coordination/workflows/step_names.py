@@ -5,7 +5,7 @@
     poll#task2.1                    in the first task that this one has started
 
 Promise:    these names are stored, and no key can produce one.
-Checked by: tests/app/test_everyday_steps.py
+Checked by: tests/app/callables/workflows/test_everyday_steps.py
 """
 
 from collections import Counter

@@ -10,7 +10,7 @@ A dead letter that is retried, and still has no run, becomes an incident.
 A cancellation spares a later start, since commands often cancel a key and then enqueue it again.
 
 Pure:       no I/O, clock or randomness.
-Checked by: tests/app/test_answers.py
+Checked by: tests/app/callables/workflows/test_answers.py
 """
 
 from collections.abc import Mapping, Sequence

@@ -5,7 +5,7 @@ they hide, and without this cache each lookup would read them all again.
 
 Promise:    no range has a live row, if `note_writes` is told of every write.
 Pure:       no I/O, clock or randomness.
-Checked by: tests/core/test_ordered_store.py, tests/app/test_costs.py
+Checked by: tests/core/test_ordered_store.py, tests/app/database/transactions/test_costs.py
 """
 
 from collections.abc import Iterable, Iterator

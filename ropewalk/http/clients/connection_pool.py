@@ -11,7 +11,7 @@ all that have not responded since that request was sent.
 The pool belongs to one event loop. Other threads may inspect it, and `borrow` its portable connections.
 
 Promise:    idle connections, and the rate of those opened for discovery, are bounded; no request waits for a worker.
-Checked by: tests/http/test_silence.py, tests/app/test_leader_routing.py
+Checked by: tests/http/test_silence.py, tests/app/node/client/test_leader_routing.py
 """
 
 import threading

@@ -7,7 +7,8 @@ and `send` a request without httpx's objects.
 Promise:    it sends to the URLs and raises the errors that httpx would. `send` writes the request that `request`
             would, apart from the order of its headers.
 Not given:  concurrent requests, streamed bodies, HEAD, cookies without TLS.
-Checked by: tests/http/test_plain_client.py, test_transport.py, test_silence.py, tests/app/test_first_attempts.py
+Checked by: tests/http/test_plain_client.py, test_transport.py, test_silence.py,
+            tests/app/node/client/test_first_attempts.py
 """
 
 import asyncio

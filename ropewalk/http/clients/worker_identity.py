@@ -6,7 +6,7 @@
 A proxy removes the request's `Connection` header (RFC 9110, 7.6.1), so its clients get no name. Address translation
 and TCP load balancers keep it, and they also keep a connection with one worker.
 
-Checked by: tests/app/test_leader_routing.py
+Checked by: tests/app/node/client/test_leader_routing.py
 """
 
 import re

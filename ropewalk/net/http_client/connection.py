@@ -7,7 +7,8 @@ it. A *portable* one is registered only during a wait, so one thread can send a 
 
 Promise:    a wait that times out loses nothing: another wait can continue it.
 Not given:  use by two threads at once; noticing that a portable connection was closed, before `check_open`.
-Checked by: tests/net/http_client/test_client.py, tests/http/test_plain_client.py, tests/app/test_first_attempts.py
+Checked by: tests/net/http_client/test_client.py, tests/http/test_plain_client.py,
+            tests/app/node/client/test_first_attempts.py
 """
 
 import asyncio

@@ -11,7 +11,7 @@ With `lead_on_traffic`, the first node of a release keeps all partitions, so tha
 
 Promise:    a refused start keeps no copy, and so holds back no log because of one.
 Not given:  a second check of all rows, if a node with this schema runs already.
-Checked by: tests/app/test_overlapping_deploys.py
+Checked by: tests/app/state_machine/deploys/test_overlapping_deploys.py
 """
 
 import asyncio

@@ -9,7 +9,8 @@ steps, which are idempotent. So a resumption also works while no node runs, and 
 Promise:    held data begins no background work, except what its own reads need. Resumed data begins none before its
             archive has disowned the original.
 Not given:  holding the timers inside a `Service`, which decides that by `core.restores`.
-Checked by: tests/startup/test_copies.py, tests/cli/test_replaced_data.py, tests/app/test_restored_work.py
+Checked by: tests/startup/test_copies.py, tests/cli/test_replaced_data.py,
+            tests/app/callables/jobs/test_restored_work.py
 """
 
 import asyncio

@@ -10,7 +10,7 @@ A process announces its claim before it looks up the members, so of two releases
 
 Promise:    traffic moves the lead to an older release only while no newer one gets commands, and more slowly each
             time. A process doesn't take the lead back from an older release that has taken over after a fault.
-Checked by: tests/app/test_lead_on_traffic.py, tests/hosting
+Checked by: tests/app/state_machine/deploys/test_lead_on_traffic.py, tests/hosting
 """
 
 import asyncio

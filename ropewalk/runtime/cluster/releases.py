@@ -18,7 +18,7 @@ Each node applies them to its own view of the members. `ropewalk.runtime.cluster
 
 Promise:    nodes with the same view choose the same schema, and a handover to it doesn't change that choice.
 Pure:       no I/O, clock or randomness.
-Checked by: tests/app/test_overlapping_deploys.py
+Checked by: tests/app/state_machine/deploys/test_overlapping_deploys.py
 """
 
 from collections.abc import Iterable, Mapping, Sequence

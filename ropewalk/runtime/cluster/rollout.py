@@ -9,7 +9,7 @@
 `lead_on_traffic`, each step includes one of `ropewalk.runtime.cluster.promotion`.
 
 Promise:    old code resumes only where it passes the checks of a start, and deposes no leader unasked.
-Checked by: tests/app/test_overlapping_deploys.py
+Checked by: tests/app/state_machine/deploys/test_overlapping_deploys.py
 """
 
 import asyncio

@@ -10,7 +10,7 @@ It stamps the calls of processes without a replica, so that the leader converts 
 Every entrance reaches a leader in another process through a `RemotePartition`, which has this gate only then.
 
 Promise:    a call is sent twice only if the old code has declined it, and so has changed nothing.
-Checked by: tests/app/test_lead_on_traffic.py
+Checked by: tests/app/state_machine/deploys/test_lead_on_traffic.py
 """
 
 import asyncio

@@ -7,7 +7,7 @@ Record 8 names 7 as its predecessor. On a slow link it is sent at once, and 9 ru
 doesn't count, neither do they, and their calls go back to the queue.
 
 Promise:    results count only directly after the record whose results they have read.
-Checked by: tests/app/test_pipelining.py, tests/testing/canaries/test_apps.py
+Checked by: tests/app/state_machine/test_pipelining.py, tests/testing/canaries/test_apps.py
 """
 
 import asyncio

@@ -1,6 +1,6 @@
 """Health findings for a node's replicas: stopped machines, writes, outboxes, timers and dead letters.
 
-Checked by: tests/app/test_attention.py
+Checked by: tests/app/node/background/test_attention.py
 """
 
 from collections.abc import Collection, Iterator

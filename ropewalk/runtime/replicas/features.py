@@ -1,6 +1,6 @@
 """How a feature such as `with_webhooks` treats an `App`: it attaches itself, or refuses at the definition.
 
-Checked by: tests/app/test_features.py
+Checked by: tests/app/embedding/test_features.py
 """
 
 from collections.abc import Callable

@@ -2,7 +2,7 @@
 
 They run all the same, so that they receive their messages, and are in backups and splits.
 
-Checked by: tests/app/test_rollbacks.py
+Checked by: tests/app/state_machine/deploys/test_rollbacks.py
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence

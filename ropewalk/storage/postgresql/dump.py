@@ -4,7 +4,7 @@ One read-only transaction reads each log's newest checkpoint and its later recor
 after committing its record, so the transaction's snapshot is a consistent cut.
 
 Promise:    the copy has every record that was acknowledged before it began. Nothing is written to the database.
-Checked by: tests/app/test_release_gate.py
+Checked by: tests/app/data_tools/test_release_gate.py
 """
 
 from collections.abc import Sequence

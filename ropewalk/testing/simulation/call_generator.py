@@ -3,7 +3,7 @@
 An argument is new, or is taken from a row or an earlier reply. Keys, and fields with the parameter's name, are tried
 first. A source is chosen more often when its calls succeed, so calls soon get past `not_found`.
 
-Checked by: tests/app/test_prove.py
+Checked by: tests/app/proving/test_prove.py
 """
 
 from collections import Counter, defaultdict

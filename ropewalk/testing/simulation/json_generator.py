@@ -3,7 +3,7 @@
 Values come from small pools, so that calls collide on the same keys. A schema's `examples` are preferred.
 
 Not given:  that a value is valid: a validator may refuse more than the schema says.
-Checked by: tests/app/test_prove.py
+Checked by: tests/app/proving/test_prove.py
 """
 
 import math

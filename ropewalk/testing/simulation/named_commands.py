@@ -3,7 +3,7 @@
 It follows variables, their attributes, and the user's own helper functions, and runs none of them. The result only
 turns a violation into a warning.
 
-Checked by: tests/app/test_prove_workflows.py
+Checked by: tests/app/proving/test_prove_workflows.py
 """
 
 import dis

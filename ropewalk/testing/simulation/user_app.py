@@ -6,7 +6,7 @@ once for all apps (`ropewalk.testing.workloads.app_journal`). What matters here 
 Promise:    the same seed gives the same run and the same story, also if commands use `uuid4`, `random` or `secrets`.
 Not given:  the same if they use the system's clock; calls of jobs and function steps, which do I/O: see
             `outside_world`.
-Checked by: tests/app/test_prove.py, test_prove_workflows.py
+Checked by: tests/app/proving/test_prove.py, test_prove_workflows.py
 """
 
 import logging

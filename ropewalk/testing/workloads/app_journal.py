@@ -8,7 +8,7 @@ repeat each other's requests, so retries meet in one record and in later ones.
 A payment stays in its partition, since waits for locks would leave few records to run ahead of others.
 `ropewalk.testing.simulation.app_partitions` checks the commands that span partitions.
 
-Checked by: tests/app/test_simulation.py, tests/testing/canaries/test_apps.py
+Checked by: tests/app/state_machine/test_simulation.py, tests/testing/canaries/test_apps.py
 """
 
 from collections import Counter

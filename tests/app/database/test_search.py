@@ -18,8 +18,8 @@ from ropewalk.app.database.transactions import search
 from ropewalk.app.database.transactions.transaction import CURRENT
 from ropewalk.app.errors import AppUsageError
 from ropewalk.testing.virtual_time import run_virtual
+from tests.app.database.transactions.test_values import shop
 from tests.app.state_machine.spanning_commands.test_queries import LAYOUTS, running
-from tests.app.test_values import shop
 
 
 @pytest.mark.parametrize(

@@ -6,8 +6,8 @@ from fastapi import FastAPI
 from pydantic import BaseModel, Field
 
 from ropewalk import App
+from tests.app.embedding.test_web import TestClient
 from tests.app.ordinary.world import done, mail
-from tests.app.test_web import TestClient
 
 app = App("updates")
 

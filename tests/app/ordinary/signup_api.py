@@ -6,8 +6,8 @@ from fastapi import FastAPI, HTTPException
 from pydantic import BaseModel
 
 from ropewalk import App, Flow, Refuse
+from tests.app.embedding.test_web import TestClient
 from tests.app.ordinary.world import done, mail
-from tests.app.test_web import TestClient
 
 app = App("api")
 

@@ -18,8 +18,8 @@ from ropewalk.app.database.reports.client import SqlProcess, Waiting
 from ropewalk.errors import NotAccepted
 from ropewalk.http.server import serving
 from ropewalk.storage.local.memory import MemoryEngine
+from tests.app.node.live.test_live_http import in_uvicorn
 from tests.app.reports.conftest import sql_on
-from tests.app.test_live_http import in_uvicorn
 from tests.waiting import until
 
 ENDLESS = "SELECT count(*) FROM range(10000000000000) t(n), Note WHERE hash(n) = 9"

@@ -21,7 +21,7 @@ from ropewalk.runtime.calls.placed_partition import replica_of
 from ropewalk.runtime.service.extensions import extend
 from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
-from tests.app.test_queue_splits import split
+from tests.app.callables.jobs.test_queue_splits import split
 from tests.coordination.jobs.test_machine import Queue, S
 from tests.coordination.jobs.test_worker import kind, node_with, run
 from tests.runtime.served import counters

@@ -27,7 +27,7 @@ from ropewalk.core.codec import decode_value, encode_value
 from ropewalk.errors import OutcomeUnknown
 from ropewalk.http.companions import ask_as, call_companion, companion_of
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
-from tests.app.test_queue_splits import split
+from tests.app.callables.jobs.test_queue_splits import split
 from tests.coordination.jobs.test_machine import Queue
 from tests.coordination.workflows.test_dispatch import Runs, S
 from tests.runtime.test_replicas import passed

@@ -7,7 +7,7 @@ from ropewalk import App, Flow
 from ropewalk.events.kafka.consumer import TopicConsumer
 from ropewalk.events.kafka.source import TopicSubscription
 from ropewalk.storage.local.memory import MemoryEngine
-from tests.app.test_deadlines import overdue, started
+from tests.app.callables.workflows.test_deadlines import overdue, started
 from tests.waiting import until
 
 

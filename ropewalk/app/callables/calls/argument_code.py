@@ -1,7 +1,7 @@
 """The parser of one function's usual arguments, as generated code.
 
 Promise:    its result is that of `Arguments.accept`. It returns None for anything invalid or unusual.
-Checked by: tests/app/test_prepared.py
+Checked by: tests/app/database/rows/test_prepared.py
 """
 
 import re

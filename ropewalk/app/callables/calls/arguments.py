@@ -10,7 +10,7 @@ In a stored object, a value with an `Encoded` field is only in `$validated`. Its
 repeats are recognized, and the members without a secret, which may select a partition.
 
 Promise:    no HTTP caller can send `$validated`; a model's unset fields stay unset if their default is a constant.
-Checked by: tests/app/test_arguments.py, test_equal_calls.py
+Checked by: tests/app/callables/test_arguments.py, test_equal_calls.py
 """
 
 import inspect

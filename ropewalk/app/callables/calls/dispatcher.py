@@ -6,8 +6,8 @@
     ordered commands         `send_ordered`
 
 Promise:    a rerouted command keeps its request id, caller, priority and deadline.
-Checked by: tests/app/state_machine/spanning_commands/test_rerouting.py, tests/app/test_calls.py,
-            tests/app/test_import.py
+Checked by: tests/app/state_machine/spanning_commands/test_rerouting.py, tests/app/state_machine/test_calls.py,
+            tests/app/data_tools/test_import.py
 """
 
 import asyncio

@@ -4,7 +4,7 @@ Only the delivery knows the source's history, and only the run knows the code th
 later one. So the delivery puts its doubts first in the handler's arguments, and each run decides anew.
 
 Promise:    this form is stored.
-Checked by: tests/app/test_renamed_members.py, test_converted_events.py
+Checked by: tests/app/node/background/test_renamed_members.py, test_converted_events.py
 """
 
 from collections.abc import Collection, Mapping

@@ -1,7 +1,7 @@
 """The fields in an event's data: those that its handler reads, and those that its source's classes have.
 
 Not given:  the fields of an undeclared dict, of a named tuple, or of a class inside itself.
-Checked by: tests/app/test_event_contracts.py
+Checked by: tests/app/node/background/test_event_contracts.py
 """
 
 import re

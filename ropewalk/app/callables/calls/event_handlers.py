@@ -1,6 +1,6 @@
 """Event handlers: the internal commands that `App.subscribe` defines, and the call that an event becomes.
 
-Checked by: tests/app/test_connected.py, test_stored_results.py
+Checked by: tests/app/node/background/test_connected.py, tests/app/callables/test_stored_results.py
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence

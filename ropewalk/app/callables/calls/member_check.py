@@ -7,7 +7,7 @@ handler doesn't know. From then on, each object with that member in place of the
 Promise:    the keys of its marks are stored. An object with the members of the previous one costs one comparison.
 Not given:  a verdict on a field that is sometimes omitted, whose new name was first sent beside it, or that only some
             members of a union have.
-Checked by: tests/app/test_renamed_members.py
+Checked by: tests/app/node/background/test_renamed_members.py
 """
 
 from collections.abc import Collection, Mapping

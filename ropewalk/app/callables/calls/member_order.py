@@ -1,6 +1,6 @@
 """The order of the dicts in a workflow's input, which the journal stores with sorted keys.
 
-Checked by: tests/app/test_equal_calls.py
+Checked by: tests/app/callables/test_equal_calls.py
 """
 
 from collections.abc import Iterator

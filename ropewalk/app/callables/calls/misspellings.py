@@ -3,7 +3,7 @@
 A call with a sure slip is refused, unless the class says that it ignores unknown fields. A merely similar
 name gives a suggestion, if the call is invalid anyway.
 
-Checked by: tests/app/test_routes.py
+Checked by: tests/app/node/serving/test_routes.py
 """
 
 from collections.abc import Callable, Collection, Iterator, Sequence

@@ -1,6 +1,6 @@
 """The codes with which a function can refuse: those that it declares with `refuses=`, and Ropewalk's own.
 
-Checked by: tests/app/test_openapi.py
+Checked by: tests/app/node/serving/test_openapi.py
 """
 
 import logging

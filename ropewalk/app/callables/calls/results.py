@@ -2,7 +2,7 @@
 
 Python callers get the value that this JSON stands for. No validator runs on it again.
 
-Checked by: tests/app/test_arguments.py
+Checked by: tests/app/callables/test_arguments.py
 """
 
 from collections.abc import Callable

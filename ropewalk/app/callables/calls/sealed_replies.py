@@ -6,7 +6,7 @@
 A reply is public JSON, which serializers may have reshaped, so it is encoded as a whole.
 
 Promise:    this form is stored, and no caller gets it.
-Checked by: tests/app/test_stored_values.py
+Checked by: tests/app/database/rows/test_stored_values.py
 """
 
 from base64 import b64decode, b64encode

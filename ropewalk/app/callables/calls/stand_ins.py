@@ -1,6 +1,6 @@
 """The interface through which a simulation takes the place of an app's jobs and function steps, which do I/O.
 
-Checked by: tests/app/test_prove_workflows.py
+Checked by: tests/app/proving/test_prove_workflows.py
 """
 
 from collections.abc import Coroutine

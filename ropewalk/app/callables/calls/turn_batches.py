@@ -9,7 +9,7 @@ A lone query would only lose turns in a batch. A local leader's queue batches co
 Promise:    a call has the outcome that `send` would give it, and its own caller and trace; a query sees its own
             task's context variables, and no other's.
 Not given:  that a cancelled call stops while others of its batch still run.
-Checked by: tests/app/test_turn_batches.py
+Checked by: tests/app/callables/test_turn_batches.py
 """
 
 import asyncio

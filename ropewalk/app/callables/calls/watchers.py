@@ -2,7 +2,7 @@
 
 Promise:    a slow watcher gets the latest result, and none twice in a row. Each subscription begins with a Strong
             read, so results never go back in time.
-Checked by: tests/app/test_live.py
+Checked by: tests/app/node/live/test_live.py
 """
 
 import asyncio

@@ -4,7 +4,7 @@ The file is read whole first, so that `imports.runs` can compare it with the las
 
 Promise:    rows are applied in the file's order, as `serving.batches` keeps it, except that a row waits for a later
             one that it refers to. A second run doubles none, under any name and on any day.
-Checked by: tests/app/test_import.py, test_import_runs.py
+Checked by: tests/app/data_tools/test_import.py, test_import_runs.py
 """
 
 from collections.abc import Iterable, Mapping, Sequence

@@ -1,6 +1,6 @@
 """The common parts of `ropewalk import` and `ropewalk repair`: the options and rows of a file, and retries.
 
-Checked by: tests/app/test_import.py
+Checked by: tests/app/data_tools/test_import.py
 """
 
 import time

@@ -6,7 +6,7 @@ An app's log keeps results, so applying it needs no code. A running app pays onl
 
 Promise:    all partitions are as of the backup's moment, and have each command whole. During a split, all
             have the old map or all the new one.
-Checked by: tests/app/test_export.py, test_release_gate.py, tests/app/state_machine/splits/test_copies.py
+Checked by: tests/app/data_tools/test_export.py, test_release_gate.py, tests/app/state_machine/splits/test_copies.py
 """
 
 import asyncio

@@ -6,7 +6,7 @@ cell. Where that leaves a value's type open, CSV and JSON Lines also have its st
 Beside each file is a hidden one with the etags of its rows, by which `ropewalk repair` finds those changed since.
 
 Promise:    every row has the table's present fields; no number loses digits; `ropewalk import` reads the files.
-Checked by: tests/app/test_export.py
+Checked by: tests/app/data_tools/test_export.py
 """
 
 import re

@@ -1,6 +1,6 @@
 """The part of `ropewalk schema check` about the time in which the old and the new release both get traffic.
 
-Checked by: tests/app/test_overlap_report.py
+Checked by: tests/app/data_tools/test_overlap_report.py
 """
 
 from collections.abc import Iterator, Mapping

@@ -1,6 +1,6 @@
 """The conversion of a copy's rows for `schema check`. Each row is converted once, and all findings use that result.
 
-Checked by: tests/app/test_export.py, test_large_deploys.py
+Checked by: tests/app/data_tools/test_export.py, tests/app/state_machine/deploys/test_large_deploys.py
 """
 
 from collections import Counter

@@ -3,7 +3,7 @@
 An export has a byte-order mark, and quotes around the last name in its header. Excel needs the mark to
 recognize UTF-8, and other programs ignore both.
 
-Checked by: tests/app/test_round_trip.py
+Checked by: tests/app/data_tools/test_round_trip.py
 """
 
 import re

@@ -1,7 +1,7 @@
 """A first pass over a CSV file, which decides its dialect and each column's format of numbers and dates.
 
 Promise:    a decision that changes what a cell means is reported.
-Checked by: tests/app/test_import.py
+Checked by: tests/app/data_tools/test_import.py
 """
 
 import re

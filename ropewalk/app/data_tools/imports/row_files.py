@@ -4,7 +4,7 @@ The format, the delimiter and the header row are recognized by content. Names of
 their case, spaces and punctuation. If the command takes one row, they may be that row's fields.
 
 Promise:    no column or cell is left out silently: it is read, named in `ignored`, or an error.
-Checked by: tests/app/test_import.py
+Checked by: tests/app/data_tools/test_import.py
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence

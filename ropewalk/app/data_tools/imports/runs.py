@@ -8,7 +8,7 @@ A row's key is made of the import's name, its values, and how many equal rows pr
 long as request ids. After that, the checksums and the sample in a run's record recognize its rows.
 
 Promise:    no file is applied twice, and no row is skipped for being in another file, unless the user asks for that.
-Checked by: tests/app/test_import_runs.py
+Checked by: tests/app/data_tools/test_import_runs.py
 """
 
 import secrets

@@ -1,6 +1,6 @@
 """The rows of an import and their keys in a temporary database, and the references between the rows.
 
-Checked by: tests/app/test_import_runs.py
+Checked by: tests/app/data_tools/test_import_runs.py
 """
 
 import sqlite3

@@ -1,6 +1,6 @@
 """The conversions under which a stored value fits a field's new type, but loses digits, items or its meaning.
 
-Checked by: tests/app/test_retyped_fields.py, test_renamed_fields.py
+Checked by: tests/app/database/evolution/test_retyped_fields.py, test_renamed_fields.py
 """
 
 import re

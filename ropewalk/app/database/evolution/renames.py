@@ -1,6 +1,6 @@
 """Renamed fields in JSON without a stamp, such as an HTTP caller's. A rename is safe to repeat, unlike an upgrade.
 
-Checked by: tests/app/test_deploys.py, tests/app/database/evolution/test_callers.py
+Checked by: tests/app/state_machine/deploys/test_deploys.py, tests/app/database/evolution/test_callers.py
 """
 
 from contextlib import suppress

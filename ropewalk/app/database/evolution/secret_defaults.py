@@ -1,6 +1,6 @@
 """Defaults that may be secrets. Stamps and schemas would keep them in plain text.
 
-Checked by: tests/app/test_right_values.py, test_ordinary_calls.py
+Checked by: tests/app/database/rows/test_right_values.py, tests/app/test_ordinary_calls.py
 """
 
 import ast

@@ -1,7 +1,7 @@
 """The comparison of two releases' types without a value: can one read all that the other may write?
 
 Not given:  validators, constraints and None, which a stamp doesn't have. A migration's function is trusted.
-Checked by: tests/app/test_overlap_report.py
+Checked by: tests/app/data_tools/test_overlap_report.py
 """
 
 from collections.abc import Sequence

@@ -2,7 +2,7 @@
 
 Promise:    a cursor counts only for the stored table that it was written for. Without it, a pass repeats some rows.
 Pure:       no I/O, clock or randomness.
-Checked by: tests/app/test_large_deploys.py
+Checked by: tests/app/state_machine/deploys/test_large_deploys.py
 """
 
 from typing import Final

@@ -1,6 +1,6 @@
 """The encoding of a whole key. `key_kernel.pyx` replaces it in a compiled install, and writes into one buffer.
 
-Checked by: tests/app/test_key_kernel.py
+Checked by: tests/app/database/store/test_key_kernel.py
 """
 
 from typing import Final

@@ -8,7 +8,7 @@ numbers have equal bytes, whether they are `int`, `float` or `Decimal`, and so h
 Enums sort by value, and nested rows by their fields. Text sorts by code point, not by any language's rules.
 
 Promise:    these bytes never change: they are stored.
-Checked by: tests/app/test_properties.py, tests/app/test_stored.py
+Checked by: tests/app/database/transactions/test_properties.py, tests/app/test_stored.py
 """
 
 import dataclasses

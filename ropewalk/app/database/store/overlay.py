@@ -3,7 +3,7 @@
     a command's writes ──► the writes of its record so far ──► the record being appended ──► the applied state
 
 Pure:       no I/O, clock or randomness.
-Checked by: tests/app/test_properties.py
+Checked by: tests/app/database/transactions/test_properties.py
 """
 
 from collections.abc import Iterator, Mapping

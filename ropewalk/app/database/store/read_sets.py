@@ -1,7 +1,7 @@
 """The keys and ranges that a query has read, and an index that finds the queries that a write affects.
 
 Promise:    a write outside a run's read set can't change its result.
-Checked by: tests/app/test_live.py
+Checked by: tests/app/node/live/test_live.py
 """
 
 from bisect import bisect_right

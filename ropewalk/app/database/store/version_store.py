@@ -12,7 +12,7 @@ A version is kept for the table's period after it was replaced, so every state w
 An upgrade of a current row leaves a *shadow*: an earlier version with the values that it has replaced. So they expire
 and move as any version does. Readers get them as a part of the version after it.
 
-Checked by: tests/app/test_history.py
+Checked by: tests/app/database/transactions/test_history.py
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping

@@ -1,7 +1,7 @@
 """The keys that a replica's recent records have written. A machine keeps them only while they are being read.
 
 Pure:       no I/O, clock or randomness.
-Checked by: tests/app/test_live.py
+Checked by: tests/app/node/live/test_live.py
 """
 
 from collections import deque

@@ -9,7 +9,7 @@ meet it are deferred. The gate is stored, so it also binds queries, and commands
 
 Promise:    the gate's time never goes back. A timer runs only in a record after the one that has let it pass, so one
             that ends the process runs first in the next term, where a crash loop is noticed.
-Checked by: tests/app/test_timers_behind_events.py
+Checked by: tests/app/node/background/test_timers_behind_events.py
 """
 
 from typing import Final

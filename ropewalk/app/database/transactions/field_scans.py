@@ -3,7 +3,7 @@
 A loop over rows spends most of its time on proving that the query has changed none. Values belong to no row, so
 they need no proof, and a group of rows is decoded at once. A group with an unusual row is read as a loop reads it.
 
-Checked by: tests/app/test_values.py
+Checked by: tests/app/database/transactions/test_values.py
 """
 
 from collections.abc import Iterator

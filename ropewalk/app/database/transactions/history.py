@@ -1,7 +1,7 @@
 """Row history in commands and queries: the versions that a command adds, and those that `Table.history` returns.
 
 Promise:    a command that changes a row adds one version of it, in the same record. A migration adds none.
-Checked by: tests/app/test_history.py
+Checked by: tests/app/database/transactions/test_history.py
 """
 
 from collections.abc import Iterator, Mapping

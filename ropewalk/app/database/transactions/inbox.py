@@ -11,7 +11,7 @@ is an enqueued entry which does nothing, so the queue moves it in a split, and r
 The idempotency key of a linked command, or of one with `unique_key`, is kept in the same way.
 
 Promise:    each entry is enqueued once; those without a delay keep their order of arrival for each partition key.
-Checked by: tests/app/test_connected.py, tests/app/test_answers.py
+Checked by: tests/app/node/background/test_connected.py, tests/app/callables/workflows/test_answers.py
 """
 
 from collections.abc import Callable

@@ -6,7 +6,7 @@ libraries do to fill their caches. Only an audit hook sees how a file is opened.
 
 Not given:  I/O that a C extension does by itself, writes to a file that is already open, and any check while a
             profiler runs.
-Checked by: tests/app/test_mistakes.py
+Checked by: tests/app/callables/test_mistakes.py
 """
 
 import os

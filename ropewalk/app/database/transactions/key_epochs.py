@@ -8,7 +8,7 @@ Promise:    two requests with one id, more than a period apart, have different e
             the counter rests.
 Not given:  the first epoch for a resent request, if the restore has lost the step before it.
 Pure:       no I/O, clock or randomness.
-Checked by: tests/app/test_restored_work.py
+Checked by: tests/app/callables/jobs/test_restored_work.py
 """
 
 from typing import Final

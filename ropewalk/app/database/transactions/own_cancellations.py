@@ -3,7 +3,7 @@
 Such a start goes straight to its log, while a cancellation takes the longer way of `relays`, and perhaps through
 another partition of the journal. The work would begin meanwhile. So a copy of the cancellation follows the start.
 
-Checked by: tests/app/test_own_cancellations.py
+Checked by: tests/app/callables/workflows/test_own_cancellations.py
 """
 
 from typing import Final, cast

@@ -4,7 +4,7 @@ A registration is an enqueued call that does nothing, as a tombstone of the inbo
 moves it in a split, and removes it when it is due.
 
 Promise:    a reader has one registration, which expires `READS_KEPT_S` after its last renewal.
-Checked by: tests/app/test_event_contracts.py
+Checked by: tests/app/node/background/test_event_contracts.py
 """
 
 from collections.abc import Iterator

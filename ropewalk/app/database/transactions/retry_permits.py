@@ -15,7 +15,7 @@ The calls that had no delay are a second group of their key. A cancellation dele
 
 Promise:    a retried call runs only if no cancellation of its id or key has committed since it failed.
 Not given:  that for calls that failed before machine version 6, whose dead letters have no `FailedCall`.
-Checked by: tests/app/test_cancelled_timers.py
+Checked by: tests/app/database/transactions/test_cancelled_timers.py
 """
 
 from typing import Final, NamedTuple

@@ -1,6 +1,7 @@
 """The lookups and scans behind `tables`, in the running function's transaction.
 
-Checked by: tests/app/test_properties.py, tests/app/test_costs.py, tests/app/test_timeouts.py
+Checked by: tests/app/database/transactions/test_properties.py, tests/app/database/transactions/test_costs.py,
+            tests/app/database/transactions/test_timeouts.py
 """
 
 from collections.abc import Callable, Iterator

@@ -2,7 +2,7 @@
 
 It is stored, so that a command which is repeated after a restart or a restore gives its runs the same ids.
 
-Checked by: tests/app/test_run_shards.py
+Checked by: tests/app/callables/workflows/test_run_shards.py
 """
 
 from typing import Final

@@ -15,7 +15,7 @@ rows, and must not give one customer's job the key of another's.
 
 A seed may begin with the time of its command's cause, which decides whether its answers were given in time.
 
-Checked by: tests/app/test_restored_work.py
+Checked by: tests/app/callables/jobs/test_restored_work.py
 """
 
 import os

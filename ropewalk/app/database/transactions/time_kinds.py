@@ -5,7 +5,7 @@ with the index. Once a process has found an index to have one kind, further writ
 
 Promise:    no command adds the second kind among rows that are equal in the earlier fields of a key or an index.
 Not given:  anything for an index that already has both kinds, or for the result of `key=`.
-Checked by: tests/app/test_right_values.py
+Checked by: tests/app/database/rows/test_right_values.py
 """
 
 from collections.abc import Iterator, Sequence

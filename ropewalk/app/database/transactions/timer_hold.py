@@ -2,7 +2,7 @@
 
 Each partition stores the restored time until an operator resumes it, so the hold survives restarts and splits.
 
-Checked by: tests/app/test_restored_work.py
+Checked by: tests/app/callables/jobs/test_restored_work.py
 """
 
 from typing import Final

@@ -1,6 +1,6 @@
 """Entries in the console's audit log for the dead letters that commands have cancelled or replaced.
 
-Checked by: tests/app/test_cancelled_timers.py
+Checked by: tests/app/database/transactions/test_cancelled_timers.py
 """
 
 import asyncio

@@ -1,6 +1,6 @@
 """`POST /imports`: what `ropewalk import` needs besides batches of commands. `import_messages` has its requests.
 
-Checked by: tests/app/test_import_runs.py
+Checked by: tests/app/data_tools/test_import_runs.py
 """
 
 from typing import Final

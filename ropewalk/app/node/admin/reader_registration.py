@@ -1,6 +1,6 @@
 """The call that stores what a reader of an app's events uses, from any node.
 
-Checked by: tests/app/test_event_contracts.py
+Checked by: tests/app/node/background/test_event_contracts.py
 """
 
 from ropewalk.app.database.transactions.registered_readers import registration_call

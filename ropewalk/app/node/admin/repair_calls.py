@@ -1,6 +1,6 @@
 """Calls of the commands in `execution.repairs`, from any node.
 
-Checked by: tests/console/test_rows.py, tests/app/test_history.py
+Checked by: tests/console/test_rows.py, tests/app/database/transactions/test_history.py
 """
 
 import asyncio

@@ -1,6 +1,6 @@
 """Ends the hold that a restore has written into the logs of an app and of its workflows.
 
-Checked by: tests/app/test_restored_work.py
+Checked by: tests/app/callables/jobs/test_restored_work.py
 """
 
 import os

@@ -1,7 +1,7 @@
 """The jobs that call a command on a node: for its schedule, or as a workflow's step.
 
 Promise:    the job's id is the command's idempotency key, so all its attempts take effect once.
-Checked by: tests/app/test_jobs.py, test_internal_steps.py
+Checked by: tests/app/callables/jobs/test_jobs.py, tests/app/callables/workflows/test_internal_steps.py
 """
 
 from typing import Any

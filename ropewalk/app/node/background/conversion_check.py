@@ -5,7 +5,7 @@ A handler is taken to fit the migrations of the first event that its app reads w
 
 Promise:    the keys of its marks are stored.
 Not given:  a check of data without a class or a declared type, or of a source that runs release 0.9.0.
-Checked by: tests/app/test_converted_events.py
+Checked by: tests/app/node/background/test_converted_events.py
 """
 
 from typing import Any, Final

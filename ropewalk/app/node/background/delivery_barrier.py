@@ -5,7 +5,7 @@ Those leave through outboxes, so after an outage they arrive later than the time
 Promise:    a wait times out only after all answers that were acknowledged before its deadline have arrived. That
             includes the answers of event handlers, within the limits of `event_progress`.
 Not given:  that a cancellation arrives before its job starts, if it can't be delivered for `_START_WAIT_S`.
-Checked by: tests/app/test_deadlines.py, test_event_deadlines.py
+Checked by: tests/app/callables/workflows/test_deadlines.py, tests/app/node/background/test_event_deadlines.py
 """
 
 import asyncio

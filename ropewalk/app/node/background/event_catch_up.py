@@ -6,7 +6,7 @@ own gate, once the subscriptions have caught up. While all are current, nothing 
 Promise:    a timer waits for earlier events after a start, a takeover or a backlog, as long as `event_progress` does.
 Not given:  that for an event from the last second or two before the timer, or before a failover of the first
             partition.
-Checked by: tests/app/test_timers_behind_events.py
+Checked by: tests/app/node/background/test_timers_behind_events.py
 """
 
 import asyncio

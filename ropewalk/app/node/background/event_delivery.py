@@ -3,7 +3,7 @@
 A received event is only queued. So a page counts as delivered, for lag and back-pressure, when its handlers have run.
 A subscription waits only for its own handlers, whatever else is in the queue.
 
-Checked by: tests/app/test_connected.py
+Checked by: tests/app/node/background/test_connected.py
 """
 
 import asyncio

@@ -6,7 +6,7 @@ may be behind.
 
 Promise:    timeouts wait at most `WAIT_MAX_S` for a backlog, and `_SILENCE_MAX_S` for a source that doesn't answer.
 Not given:  a wait for a log whose delivery is refused, or for an event that is a dead letter.
-Checked by: tests/app/test_event_deadlines.py
+Checked by: tests/app/node/background/test_event_deadlines.py
 """
 
 import asyncio

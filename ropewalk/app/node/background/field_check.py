@@ -13,7 +13,7 @@ fields, and `run_handler` compares them with each event's classes.
 
 Promise:    without `strict`, a field that the source has never had is reported only if `accept_dropped` lists it.
             Events with known types and members cost a few lookups each.
-Checked by: tests/app/test_event_contracts.py, test_renamed_members.py
+Checked by: tests/app/node/background/test_event_contracts.py, test_renamed_members.py
 """
 
 from collections.abc import Iterator, Mapping, Sequence

@@ -6,7 +6,7 @@ Kafka topic's new kinds.
 
 Promise:    the keys of these marks are stored.
 Not given:  that if no leader answers at the start.
-Checked by: tests/app/test_announced_handlers.py, tests/events/kafka/test_announced_kinds.py
+Checked by: tests/app/node/background/test_announced_handlers.py, tests/events/kafka/test_announced_kinds.py
 """
 
 import asyncio

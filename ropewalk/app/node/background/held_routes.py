@@ -4,7 +4,7 @@ A deploy can change that key, as when a handler takes the subject in another typ
 nothing, since a subscription lets them run before it delivers others. But later events must reach a hold.
 
 Promise:    a subject keeps its hold's key until the next subscription begins, so pages may be routed ahead.
-Checked by: tests/app/test_subject_routing.py
+Checked by: tests/app/node/background/test_subject_routing.py
 """
 
 from typing import Final, cast

@@ -3,7 +3,7 @@
 A workflow's run is a job too, which ends whenever the run waits.
 A job runs on an event loop in another thread while the test waits, without the test's lock, so it can call the app.
 
-Checked by: tests/app/test_jobs.py
+Checked by: tests/app/callables/jobs/test_jobs.py
 """
 
 import asyncio

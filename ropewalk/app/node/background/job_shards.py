@@ -1,6 +1,6 @@
 """Sends the plain jobs of a process's commands to the shard that it leads: see `coordination.jobs.shards`.
 
-Checked by: tests/app/test_job_shards.py
+Checked by: tests/app/callables/jobs/test_job_shards.py
 """
 
 from collections.abc import Collection, Sequence

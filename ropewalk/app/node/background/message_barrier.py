@@ -1,6 +1,6 @@
 """A wait for the messages that are on their way between the partitions of apps and their companions.
 
-Checked by: tests/app/test_deadlines.py
+Checked by: tests/app/callables/workflows/test_deadlines.py
 """
 
 import asyncio

@@ -3,7 +3,7 @@
 A mock has no return annotation by which its result could be read back. So the result stays in this process's memory,
 and the journal has a reference to it.
 
-Checked by: tests/app/test_mocked_steps.py
+Checked by: tests/app/callables/workflows/test_mocked_steps.py
 """
 
 import os

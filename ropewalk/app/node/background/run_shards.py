@@ -2,7 +2,7 @@
 
 Shards cost a log each, so they open only once the journal is busy, and only if several processes can lead them.
 
-Checked by: tests/app/test_run_shards.py
+Checked by: tests/app/callables/workflows/test_run_shards.py
 """
 
 import asyncio

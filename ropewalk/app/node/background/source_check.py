@@ -3,7 +3,7 @@
 A subscription waits at its position if going on would repeat a feed under a new name, or pass over the events of a
 misspelt kind.
 
-Checked by: tests/app/test_source_check.py, test_renamed_sources.py, test_event_contracts.py
+Checked by: tests/app/node/background/test_source_check.py, test_renamed_sources.py, test_event_contracts.py
 """
 
 import asyncio

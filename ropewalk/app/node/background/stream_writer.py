@@ -4,7 +4,7 @@ The generator never waits for a write. The attempt's first write withdraws the i
 failure withdraws its own.
 
 Promise:    an attempt returns only when all its items are stored. It fails once a write does.
-Checked by: tests/app/test_streams.py
+Checked by: tests/app/callables/jobs/test_streams.py
 """
 
 import asyncio

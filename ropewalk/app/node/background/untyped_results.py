@@ -1,6 +1,6 @@
 """The result of a step whose annotation leaves types open. It is recorded as a row's `Any` field is.
 
-Checked by: tests/app/test_step_results.py
+Checked by: tests/app/callables/workflows/test_step_results.py
 """
 
 from collections import Counter

@@ -8,7 +8,7 @@ the process leads (`client.leader_map`).
 
 Promise:    a call has one key on both routes, and its own deadline; it raises NotAccepted only if no attempt can
             have taken effect; it waits for other calls only behind other requests, and for a bounded time.
-Checked by: tests/app/test_call_batches.py
+Checked by: tests/app/node/client/test_call_batches.py
 """
 
 import asyncio

@@ -1,6 +1,6 @@
 """A connected app's call as a request to its function's own route, and the reply in the response.
 
-Checked by: tests/app/test_running.py, tests/app/test_first_attempts.py
+Checked by: tests/app/embedding/test_running.py, tests/app/node/client/test_first_attempts.py
 """
 
 import os

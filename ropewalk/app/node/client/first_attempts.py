@@ -10,7 +10,7 @@ retries and reports errors, so these have one implementation.
 
 Promise:    a call has the same outcome on both paths; taking an attempt over sends nothing again; a write that was
             sent raises NotAccepted only if the server has said so.
-Checked by: tests/app/test_first_attempts.py, tests/linearizable
+Checked by: tests/app/node/client/test_first_attempts.py, tests/linearizable
 """
 
 from collections.abc import Mapping

@@ -8,7 +8,7 @@ Only a busy client looks for workers, since that takes several connections for e
 Callers' threads read the map and count calls without a lock. A race can only misroute a call, or delay a refresh.
 
 Promise:    it chooses only among the user's URLs, so no server can direct a credential elsewhere.
-Checked by: tests/app/test_leader_routing.py, tests/app/test_call_batches.py
+Checked by: tests/app/node/client/test_leader_routing.py, tests/app/node/client/test_call_batches.py
 """
 
 from collections.abc import Mapping

@@ -1,6 +1,6 @@
 """The live queries of a connected app. Each reads a stream of server-sent events on a connection of its own.
 
-Checked by: tests/app/test_live_http.py
+Checked by: tests/app/node/live/test_live_http.py
 """
 
 import asyncio

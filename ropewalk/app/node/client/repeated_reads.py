@@ -4,7 +4,7 @@ Choosing the destination, checking its health and building the request cost the 
 So after an ordinary first attempt has succeeded, the next few reads reuse its decisions and its encoded head.
 
 Promise:    the request is the one that `client.first_attempts` would send, which gets all but a prompt result.
-Checked by: tests/app/test_first_attempts.py
+Checked by: tests/app/node/client/test_first_attempts.py
 """
 
 from http import HTTPStatus

@@ -7,7 +7,7 @@
 A stream that just ends asks its client to connect again. Events have no id, since each stream begins with the newest
 result.
 
-Checked by: tests/app/test_live_http.py
+Checked by: tests/app/node/live/test_live_http.py
 """
 
 import asyncio

@@ -7,7 +7,7 @@ a split, its watchers join the feeds of their new homes.
 
 Promise:    a run is on a state that includes the cursors, and is repeated if one passes a write meanwhile. So no
             write is missed. When the written keys are not known, and in a new term, all queries run again.
-Checked by: tests/app/test_live.py, tests/app/state_machine/spanning_commands/test_queries.py
+Checked by: tests/app/node/live/test_live.py, tests/app/state_machine/spanning_commands/test_queries.py
 """
 
 import asyncio

@@ -1,6 +1,6 @@
 """The live queries of one partition in `App.test`, which run again as part of the call that affects them.
 
-Checked by: tests/app/test_live.py
+Checked by: tests/app/node/live/test_live.py
 """
 
 from collections.abc import Mapping, Sequence

@@ -2,7 +2,7 @@
 
 A query is known by its encoding, which has its arguments and its caller. Its watchers share its runs.
 
-Checked by: tests/app/test_live.py
+Checked by: tests/app/node/live/test_live.py
 """
 
 from collections.abc import Collection

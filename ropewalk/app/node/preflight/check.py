@@ -7,7 +7,7 @@
     `AppTest.restart`         the test's logs
 
 Promise:    equal data and code get the same verdict from each.
-Checked by: tests/app/test_preflight.py
+Checked by: tests/app/node/preflight/test_preflight.py
 """
 
 from collections.abc import Iterator, Sequence

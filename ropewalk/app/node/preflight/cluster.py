@@ -1,6 +1,6 @@
 """An app's answers to its cluster during a deploy: see `runtime.cluster.deploy_rules`.
 
-Checked by: tests/app/test_overlapping_deploys.py
+Checked by: tests/app/state_machine/deploys/test_overlapping_deploys.py
 """
 
 from collections.abc import Mapping, Sequence

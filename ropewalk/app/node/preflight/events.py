@@ -4,7 +4,7 @@ An event's stamp has its source's types. Where its handler has others, their las
 
 Promise:    events are read only if a handler's types have changed, or if the source's deploy migrates them.
 Not given:  a check of sources that are not apps on this node, or of events that older nodes publish later.
-Checked by: tests/app/test_event_deploys.py
+Checked by: tests/app/node/preflight/test_event_deploys.py
 """
 
 from collections.abc import Iterator, Sequence

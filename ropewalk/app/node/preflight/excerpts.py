@@ -3,7 +3,7 @@
 A node without a replica runs the ordinary deploy checks on them. Reading any other key shows that it needs a copy.
 
 Promise:    a read of an excerpt returns the same as a read of its store did, or raises NeedsCopy.
-Checked by: tests/app/test_overlapping_deploys.py
+Checked by: tests/app/state_machine/deploys/test_overlapping_deploys.py
 """
 
 from collections.abc import Iterator

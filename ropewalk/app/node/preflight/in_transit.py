@@ -1,6 +1,6 @@
 """The check of code against the rows and enqueued commands that are in transit between partitions and apps.
 
-Checked by: tests/app/state_machine/spanning_commands/test_deploys.py, tests/app/test_connected.py
+Checked by: tests/app/state_machine/spanning_commands/test_deploys.py, tests/app/node/background/test_connected.py
 """
 
 from collections.abc import Collection, Iterator, Sequence

@@ -5,7 +5,7 @@ have changed so that stored arguments may not fit. So an ordinary start costs no
 
 Promise:    all waiting arguments are judged: once for a stamp whose plan can't fail, and otherwise one by one.
 Not given:  noticing a changed validator, or jobs that older nodes add later. Those are judged when they run.
-Checked by: tests/app/test_job_deploys.py
+Checked by: tests/app/node/preflight/test_job_deploys.py
 """
 
 import json

@@ -3,7 +3,7 @@
 They refuse nothing, since the other team may have agreed to the change.
 
 Not given:  for an app that declares no events, more than the fields that its new migrations rename or drop.
-Checked by: tests/app/test_event_contracts.py, test_renamed_sources.py
+Checked by: tests/app/node/background/test_event_contracts.py, test_renamed_sources.py
 """
 
 from collections.abc import Iterator, Sequence

@@ -1,6 +1,6 @@
 """The check of `ropewalk workflow check` on a copy of an app's journal. Its findings refuse no start.
 
-Checked by: tests/app/test_preflight.py
+Checked by: tests/app/node/preflight/test_preflight.py
 """
 
 from collections import Counter

@@ -1,7 +1,8 @@
 """The deploy check of a starting node. It loads other logs only if the deploy can affect their waiting work.
 
 Promise:    a start with unchanged code reads no other log.
-Checked by: tests/app/test_preflight.py, test_job_deploys.py, test_connected.py
+Checked by: tests/app/node/preflight/test_preflight.py, test_job_deploys.py,
+            tests/app/node/background/test_connected.py
 """
 
 import logging

@@ -3,7 +3,7 @@
 ASGI reports a disconnect only to a task that waits for it, and such a task costs as much as a short query. So the
 requests that wait are only listed, and one timer for all of them gives a task to those that have waited for long.
 
-Checked by: tests/app/test_abandoned_queries.py, tests/app/reports/test_limits.py
+Checked by: tests/app/node/serving/test_abandoned_queries.py, tests/app/reports/test_limits.py
 """
 
 import asyncio

@@ -2,7 +2,7 @@
 
 Stored replies have Python's names. Only their members are renamed, so that no serializer changes a value twice.
 
-Checked by: tests/app/test_web.py
+Checked by: tests/app/embedding/test_web.py
 """
 
 from collections.abc import AsyncGenerator, Mapping

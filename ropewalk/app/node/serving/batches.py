@@ -11,7 +11,7 @@ Promise:    commands take effect in the given order; a command takes effect once
             ids are remembered. A command that was refused runs again when it is sent again.
 Not given:  atomicity of the batch; the place in the order of a command that raised, or waited for a new index;
             `is_repeat` between batches that run at the same time in different processes.
-Checked by: tests/app/test_import.py
+Checked by: tests/app/data_tools/test_import.py
 """
 
 import os

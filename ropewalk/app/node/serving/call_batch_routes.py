@@ -6,7 +6,7 @@
 Promise:    a call has the request id, the checks and the outcome of its function's own route, or it is declined and
             has had no effect; an outcome waits at most `_STRAGGLER_S` for the others, unless a split reroutes some.
 Not given:  any order between the calls.
-Checked by: tests/app/test_call_batches.py
+Checked by: tests/app/node/client/test_call_batches.py
 """
 
 import asyncio

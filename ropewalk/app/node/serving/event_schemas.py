@@ -1,6 +1,6 @@
 """The JSON Schemas of an app's declared events.
 
-Checked by: tests/app/test_declared_events.py
+Checked by: tests/app/callables/test_declared_events.py
 """
 
 from typing import Any, cast

@@ -4,7 +4,7 @@ A router can't add components itself: FastAPI takes them from Pydantic, for the 
 a stand-in model that hands our schemas to Pydantic. Pydantic merges equal types, also with the program's own, and
 renames different ones that share a name.
 
-Checked by: tests/app/test_openapi.py
+Checked by: tests/app/node/serving/test_openapi.py
 """
 
 from functools import partial

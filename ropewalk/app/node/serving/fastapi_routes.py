@@ -4,7 +4,7 @@ FastAPI runs the user's dependencies, but neither parses the body nor encodes th
 do. So the schemas reach FastAPI's document through `openapi_extra` and `fastapi_components`. Only this module and
 `fastapi_shortcuts` import FastAPI.
 
-Checked by: tests/app/test_web.py
+Checked by: tests/app/embedding/test_web.py
 """
 
 import asyncio

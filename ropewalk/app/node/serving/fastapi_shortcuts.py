@@ -9,7 +9,7 @@ routes stays as it is. A route has a shortcut only if all that FastAPI would run
 code. So a layout that this module doesn't know, as that of a later version may be, costs only time.
 
 Promise:    no dependency, middleware, route class, wrapper or earlier route is skipped, even one that is added later.
-Checked by: tests/app/test_fastapi_shortcuts.py
+Checked by: tests/app/node/serving/test_fastapi_shortcuts.py
 """
 
 import logging

@@ -1,7 +1,7 @@
 """A check that importing an exported row doesn't hash or escape its values a second time.
 
 Not given:  changes that the command's own code makes.
-Checked by: tests/app/test_round_trip.py
+Checked by: tests/app/data_tools/test_round_trip.py
 """
 
 from collections.abc import Iterator

@@ -6,7 +6,7 @@
 
 A refusal is a problem (RFC 9457) with its status, and its code in `code` and at the end of `type`.
 
-Checked by: tests/app/test_routes.py
+Checked by: tests/app/node/serving/test_routes.py
 """
 
 import inspect

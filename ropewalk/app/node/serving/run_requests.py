@@ -1,6 +1,6 @@
 """The requests that start a job or a workflow, or wait for a run, on a node and through `App.router`.
 
-Checked by: tests/app/test_jobs.py, tests/app/test_streams.py
+Checked by: tests/app/callables/jobs/test_jobs.py, tests/app/callables/jobs/test_streams.py
 """
 
 from datetime import timedelta

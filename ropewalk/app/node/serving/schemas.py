@@ -1,6 +1,6 @@
 """JSON Schemas of a function's HTTP request and response, for OpenAPI documents.
 
-Checked by: tests/app/test_routes.py, test_openapi.py
+Checked by: tests/app/node/serving/test_routes.py, test_openapi.py
 """
 
 from contextlib import suppress

@@ -4,7 +4,7 @@
     `connect`                                            its name
     `connect` with `work`, or without access control     also its attributes, which a worker can read in any journal
 
-Checked by: tests/app/test_refusal_classes.py
+Checked by: tests/app/node/serving/test_refusal_classes.py
 """
 
 import msgspec

@@ -8,7 +8,7 @@
 
 A browser connects again after any stream. So the last event has the id `end`, which is answered with status 204.
 
-Checked by: tests/app/test_streams.py, tests/app/test_stream_page.py
+Checked by: tests/app/callables/jobs/test_streams.py, tests/app/callables/jobs/test_stream_page.py
 """
 
 import re

@@ -2,7 +2,7 @@
 
 A Pydantic model's schema as a result stays as it is, so that FastAPI merges it with the program's own.
 
-Checked by: tests/app/test_openapi.py
+Checked by: tests/app/node/serving/test_openapi.py
 """
 
 import dataclasses

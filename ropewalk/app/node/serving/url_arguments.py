@@ -4,7 +4,7 @@
     ?tag=a&tag=b                      a list
     ?$json={"name":null}              all arguments as one object, as in the body of a POST
 
-Checked by: tests/app/test_live_http.py
+Checked by: tests/app/node/live/test_live_http.py
 """
 
 from collections.abc import Collection, Mapping

@@ -1,7 +1,7 @@
 """Snapshots of this process's replicas, which a suspended query reads while they apply further records.
 
 Promise:    a query on a `PinnedPresent` reads what it would have read at once, or fails with NotAccepted.
-Checked by: tests/app/test_long_queries.py
+Checked by: tests/app/state_machine/test_long_queries.py
 """
 
 import os

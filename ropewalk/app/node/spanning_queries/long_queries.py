@@ -1,6 +1,6 @@
 """The bounds on a replica's long queries: how many run at once, and that none goes on for a caller who has left.
 
-Checked by: tests/app/test_long_queries.py, tests/app/reports/test_limits.py
+Checked by: tests/app/state_machine/test_long_queries.py, tests/app/reports/test_limits.py
 """
 
 import asyncio

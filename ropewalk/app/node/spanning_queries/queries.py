@@ -15,7 +15,7 @@ A long query starts again on snapshots, and gives way: see `query_pacing`. If it
 it runs once more without giving way, unless it uses SQL.
 
 Promise:    a Strong query is strictly serializable. A weaker one sees an earlier moment, with whole commands.
-Checked by: tests/app/state_machine/spanning_commands/test_queries.py, tests/app/test_long_queries.py
+Checked by: tests/app/state_machine/spanning_commands/test_queries.py, tests/app/state_machine/test_long_queries.py
 """
 
 import asyncio

@@ -1,6 +1,6 @@
 """The comparison of a table's fields in two releases: whether the later one has only added to them.
 
-Checked by: tests/app/test_rollbacks.py
+Checked by: tests/app/state_machine/deploys/test_rollbacks.py
 """
 
 import json

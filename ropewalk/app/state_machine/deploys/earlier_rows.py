@@ -1,6 +1,6 @@
 """Reports on stored values that the validators of their class would not leave as they are.
 
-Checked by: tests/app/test_earlier_rows.py
+Checked by: tests/app/database/rows/test_earlier_rows.py
 """
 
 import inspect

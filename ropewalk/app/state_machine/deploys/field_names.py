@@ -1,6 +1,6 @@
 """The names in `renamed` and `dropped`. Migrations use a field's stored name, which a msgspec struct may choose.
 
-Checked by: tests/app/test_stored_names.py
+Checked by: tests/app/database/evolution/test_stored_names.py
 """
 
 from collections.abc import Collection, Iterator, Mapping

@@ -4,7 +4,7 @@ A call from a process without a replica, such as a web worker, gets its stamp he
 for a migrated result in the old form, and converts it as it does a stored reply.
 
 Promise:    the bytes by which a retry is recognized don't change.
-Checked by: tests/app/test_lead_on_traffic.py
+Checked by: tests/app/state_machine/deploys/test_lead_on_traffic.py
 """
 
 import logging

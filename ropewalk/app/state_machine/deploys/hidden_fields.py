@@ -7,7 +7,7 @@
 A field that a rollback has hidden may stay so with its values, unless the release adds a field to its class.
 
 Promise:    a value other than the default is never deleted.
-Checked by: tests/app/test_table_edits.py
+Checked by: tests/app/state_machine/deploys/test_table_edits.py
 """
 
 from collections.abc import Collection, Iterator, Mapping

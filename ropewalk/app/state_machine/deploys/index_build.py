@@ -1,6 +1,6 @@
 """The entries that a table's new indexes need, for rows that stay as they are stored.
 
-Checked by: tests/app/test_index_builds.py
+Checked by: tests/app/state_machine/deploys/test_index_builds.py
 """
 
 from collections.abc import Sequence

@@ -1,7 +1,7 @@
 """Whether stored rows can stay as they are when their class gains fields or enum members: see `missing_values`.
 
 Promise:    a change needs no pass only if it can't fail on any row, and a pass would give each row the same values.
-Checked by: tests/app/test_missing_values.py
+Checked by: tests/app/database/rows/test_missing_values.py
 """
 
 from collections.abc import Iterator

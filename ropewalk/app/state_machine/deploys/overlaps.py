@@ -2,7 +2,7 @@
 
 Nodes and `ropewalk schema check` both decide by this module. A reason is a phrase such as "new", or else empty.
 
-Checked by: tests/app/test_overlap_report.py, tests/app/test_lead_on_traffic.py
+Checked by: tests/app/data_tools/test_overlap_report.py, tests/app/state_machine/deploys/test_lead_on_traffic.py
 """
 
 from ropewalk.app.callables.calls.contracts import Contract, listed_in

@@ -3,7 +3,7 @@
 It takes the usual rows. Those of release 0.3.0, and tables with a history or with a later release's fields, need the
 further work of `migrations._fill`.
 
-Checked by: tests/app/test_page_conversion.py
+Checked by: tests/app/state_machine/deploys/test_page_conversion.py
 """
 
 from collections.abc import Collection, Sequence

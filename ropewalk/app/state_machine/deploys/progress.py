@@ -1,6 +1,6 @@
 """The progress and the remaining time of a deploy's long loops over rows and waiting work.
 
-Checked by: tests/app/test_large_deploys.py
+Checked by: tests/app/state_machine/deploys/test_large_deploys.py
 """
 
 import logging

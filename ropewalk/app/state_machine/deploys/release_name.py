@@ -3,7 +3,7 @@
 `Registry.release` decides how stored values are read, and so ignores helpers and plain steps. This name covers them.
 It decides which nodes are one release under `lead_on_traffic`, and which followers may run commands.
 
-Checked by: tests/app/test_exceptions.py
+Checked by: tests/app/callables/test_exceptions.py
 """
 
 import inspect

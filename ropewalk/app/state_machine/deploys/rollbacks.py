@@ -13,7 +13,7 @@ A release that has led a partition before starts unchanged, if later ones have o
 Going forward is an ordinary migration, which gives the new rows their defaults and builds the indexes again.
 
 Promise:    a rollback deletes no value, and admits no duplicate into a unique index of the later release.
-Checked by: tests/app/test_rollbacks.py, tests/deploys/
+Checked by: tests/app/state_machine/deploys/test_rollbacks.py, tests/deploys/
 """
 
 from collections.abc import Collection, Iterator

@@ -4,7 +4,7 @@ The schema lists the versions that have led the partition. `deploys.rollbacks` s
 run. It undoes nothing. To go back for good, code must differ from what was recorded: by an edited function, a
 `Migration`, or a higher `schema_version`.
 
-Checked by: tests/app/test_deploys.py
+Checked by: tests/app/state_machine/deploys/test_deploys.py
 """
 
 from collections.abc import Mapping

@@ -4,7 +4,7 @@ Without them each record would carry a step, and a command that spans partitions
 so short that writing the step's record fills them. They grow while the loop is nearly saturated, where calls would
 queue without bound, and shrink again while it has time left.
 
-Checked by: tests/app/test_large_deploys.py
+Checked by: tests/app/state_machine/deploys/test_large_deploys.py
 """
 
 import asyncio

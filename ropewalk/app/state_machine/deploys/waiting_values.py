@@ -1,6 +1,6 @@
 """The judgement of waiting values in a deploy check. It converts each as its reader will.
 
-Checked by: tests/app/database/evolution/test_matrix.py, tests/app/test_deploys.py
+Checked by: tests/app/database/evolution/test_matrix.py, tests/app/state_machine/deploys/test_deploys.py
 """
 
 from collections.abc import Iterable, Iterator

@@ -10,7 +10,7 @@ leader isolates the commands that are due, one after the other:
 Pure:       no I/O, clock or randomness.
 Promise:    until a term has ended without a record, nothing is written; a command is blamed only for terms that ended
             while it ran alone in its partition.
-Checked by: tests/app/test_crash_loops.py
+Checked by: tests/app/state_machine/execution/test_crash_loops.py
 """
 
 from enum import Enum, auto

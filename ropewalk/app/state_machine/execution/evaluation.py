@@ -4,7 +4,7 @@ Each command has its own transaction on top of the record's writes so far, which
 
 Promise:    nothing here changes the partition's state; a command that raises or refuses leaves no write, timer or
             event.
-Checked by: tests/app/test_calls.py, tests/app/test_queue.py
+Checked by: tests/app/state_machine/test_calls.py, tests/app/database/transactions/test_queue.py
 """
 
 import logging

@@ -4,7 +4,7 @@
     ji  checksum of command and first or last row   the same
     jf  checksum of command and all rows            the same without its sample, which stays
 
-Checked by: tests/app/test_import_runs.py
+Checked by: tests/app/data_tools/test_import_runs.py
 """
 
 from typing import Any, Final

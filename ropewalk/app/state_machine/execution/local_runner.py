@@ -1,6 +1,6 @@
 """Runs the commands of an app with one partition, which need no locks.
 
-Checked by: tests/app/test_calls.py, tests/app/test_queue.py
+Checked by: tests/app/state_machine/test_calls.py, tests/app/database/transactions/test_queue.py
 """
 
 from ropewalk.app.database.messages import Call

@@ -3,7 +3,7 @@
 No function of an app can have their names, so they have no route. `admin.repair_calls` sends them.
 
 Promise:    a repair is validated and indexed as any command is, and refused if the row differs from the one shown.
-Checked by: tests/console/test_rows.py, tests/app/test_history.py
+Checked by: tests/console/test_rows.py, tests/app/database/transactions/test_history.py
 """
 
 from collections.abc import Callable

@@ -20,7 +20,9 @@ A new leader starts with all commands pending. The two crash detectors store the
 
 Pure:       no I/O, clock or randomness.
 Promise:    a due command that can run does, however many wait before it; a queue in which all wait sleeps.
-Checked by: tests/app/test_scheduler.py, tests/app/test_queue_progress.py, tests/app/test_crash_loops.py
+Checked by: tests/app/state_machine/execution/test_scheduler.py,
+            tests/app/state_machine/execution/test_queue_progress.py,
+            tests/app/state_machine/execution/test_crash_loops.py
 """
 
 from bisect import bisect_left

@@ -13,7 +13,7 @@ The entries have the form of `retry_permits`, so a split of any release moves a 
 Promise:    an event is in exactly one of the queue, its hold and the dead letters; a subject's events take effect in
             order; a run uses a bounded number of entries, and none in a partition without holds.
 Not given:  a hold for events without a subject.
-Checked by: tests/app/test_held_events.py
+Checked by: tests/app/node/background/test_held_events.py
 """
 
 from base64 import b64decode, b64encode

@@ -7,7 +7,7 @@ import pytest
 from tests import patient_httpx as httpx
 from tests.app.data_tools.link.conftest import OUTBOX
 from tests.app.data_tools.link.rentals import APP
-from tests.app.test_export import run
+from tests.app.data_tools.test_export import run
 from tests.cli.running import running
 from tests.waiting import until_sync
 

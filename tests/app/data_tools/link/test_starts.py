@@ -29,7 +29,7 @@ from ropewalk.errors import Rejected, RopewalkError
 from ropewalk.storage.local.shared_memory import SharedMemory
 from tests.app.data_tools.link.conftest import OUTBOX
 from tests.app.data_tools.link.rentals import rentals
-from tests.app.test_export import run
+from tests.app.data_tools.test_export import run
 from tests.cli.running import running
 from tests.waiting import until, until_sync
 

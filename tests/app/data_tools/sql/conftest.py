@@ -17,7 +17,7 @@ from ropewalk.app.data_tools.sql.sqlite import open_sqlite
 from ropewalk.cli_toolkit.client import open_command_client
 from ropewalk.runtime.service.operations import BYTES
 from tests import patient_httpx as httpx
-from tests.app.test_export import run
+from tests.app.data_tools.test_export import run
 from tests.cli.running import running
 from tests.storage.postgresql.conftest import database  # noqa: F401
 

@@ -13,8 +13,8 @@ from ropewalk.errors import NotAccepted
 from tests import patient_httpx as httpx
 from tests.access.secured import access_folder
 from tests.app.data_tools.sql.billing import billing as new_app
+from tests.app.data_tools.test_export import run
 from tests.app.reports.test_limits import ENDLESS
-from tests.app.test_export import run
 from tests.cli.running import running
 from tests.waiting import until
 

@@ -21,7 +21,7 @@ from ropewalk.core.limits import SNAPSHOTS_KEPT
 from ropewalk.errors import NotAccepted
 from tests.app.data_tools.sql.billing import ODD_NAME
 from tests.app.data_tools.sql.conftest import Target
-from tests.app.test_export import run
+from tests.app.data_tools.test_export import run
 from tests.waiting import until_sync
 
 

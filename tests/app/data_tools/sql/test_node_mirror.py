@@ -14,7 +14,7 @@ from ropewalk.errors import Rejected
 from ropewalk.host.ports import claim_ports
 from tests import patient_httpx as httpx
 from tests.app.data_tools.sql.billing import billing as new_app
-from tests.app.test_export import run
+from tests.app.data_tools.test_export import run
 from tests.cli.running import ropewalk, running
 from tests.waiting import until_sync
 

@@ -4,7 +4,7 @@ import pytest
 
 from ropewalk.app.state_machine.execution.mirror_reports import mirror_findings
 from tests import patient_httpx as httpx
-from tests.app.test_export import run
+from tests.app.data_tools.test_export import run
 from tests.cli.running import running
 from tests.soak.mirrors import Mirror
 from tests.waiting import until_sync

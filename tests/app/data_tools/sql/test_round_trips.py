@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from ropewalk import App
 from tests.app.data_tools.sql.conftest import Target
-from tests.app.test_export import run
+from tests.app.data_tools.test_export import run
 from tests.cli.running import running
 
 

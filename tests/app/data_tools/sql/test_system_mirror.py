@@ -19,7 +19,7 @@ from ropewalk.systems.payments.routes.ledger import LEDGER_OPERATIONS
 from ropewalk.systems.payments.tables import TABLES
 from tests import patient_httpx as httpx
 from tests.access.secured import access_folder
-from tests.app.test_export import run
+from tests.app.data_tools.test_export import run
 from tests.cli.running import running
 
 TOTALS = "SELECT count(*), sum(amount_posted), (SELECT sum(debits_posted) FROM accounts) FROM transfers"

@@ -9,7 +9,7 @@ import pytest
 
 from ropewalk.advice.measurement.postgresql import USER
 from tests.app.data_tools.sql.conftest import Target
-from tests.app.test_export import run
+from tests.app.data_tools.test_export import run
 from tests.waiting import until_sync
 
 ROWS = "SELECT account, number, amount FROM entry ORDER BY 1, 2"

@@ -12,7 +12,7 @@ from ropewalk.app import AppUsageError
 from ropewalk.app.database.transactions import references
 from tests.app.database.constraints.forum import delay_timers
 from tests.app.database.constraints.test_rules import Item, running
-from tests.app.test_deploys import machine_of
+from tests.app.state_machine.deploys.test_deploys import machine_of
 
 
 class Squad(SQLModel, table=True):

@@ -12,8 +12,8 @@ from ropewalk.app.node.admin.repair_calls import send_repair
 from ropewalk.app.node.admin.table_views import row_history
 from ropewalk.app.state_machine.execution.repairs import Repair
 from tests.app.data_tools.sql.conftest import Target
+from tests.app.data_tools.test_export import run
 from tests.app.database.constraints.forum import release
-from tests.app.test_export import run
 from tests.cli.running import running
 
 

@@ -14,7 +14,7 @@ from ropewalk.app.state_machine.deploys.applied_migrations import edited_entries
 from ropewalk.errors import Rejected
 from tests.app.database.evolution.test_matrix import data
 from tests.app.database.evolution.test_migrations import after, migrating
-from tests.app.test_deploys import machine_of, version
+from tests.app.state_machine.deploys.test_deploys import machine_of, version
 
 SAMPLE = bytes.fromhex(
     "83a96d6967726174696f6e01a7686973746f72799185a26964a0a9737472756374757265a0a66e756d62657201a572756c657390a875"

@@ -20,7 +20,7 @@ from tests.app.database.evolution.test_matrix import (
     row_times_100,
     times_100,
 )
-from tests.app.test_deploys import machine_of, version
+from tests.app.state_machine.deploys.test_deploys import machine_of, version
 
 CENTS = Migration(1, "Row", convert=times_100)
 

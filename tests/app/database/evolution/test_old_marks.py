@@ -11,11 +11,11 @@ from ropewalk.app.database.evolution import old_stamps
 from ropewalk.app.database.evolution.conversion import JOB, convert
 from ropewalk.app.database.store.schema import Schema, decode_schema
 from ropewalk.errors import Rejected
+from tests.app.callables.test_stored_results import producing
 from tests.app.database.evolution.test_matrix import MONEY, TIP, model
+from tests.app.database.evolution.test_type_stamps import FEE, GROWN, RENAMED_FEE, STATE, SWAPPED
 from tests.app.database.evolution.unstamped import without_stamps
-from tests.app.test_deploys import AB, BA, taking, times_100
-from tests.app.test_stored_results import producing
-from tests.app.test_type_stamps import FEE, GROWN, RENAMED_FEE, STATE, SWAPPED
+from tests.app.state_machine.deploys.test_deploys import AB, BA, taking, times_100
 
 MEMBERS = b'"enums":[["%b",[["NEW","1"],["PAID","2"]]]]'
 

@@ -31,7 +31,7 @@ from tests.app.database.evolution.test_matrix import (
     release,
     times_100,
 )
-from tests.app.test_deploys import version
+from tests.app.state_machine.deploys.test_deploys import version
 
 
 @dataclass

@@ -9,7 +9,7 @@ import pytest
 
 from ropewalk import App, Refuse
 from tests.app.database.evolution.test_callers import connected
-from tests.app.test_deploys import machine_of
+from tests.app.state_machine.deploys.test_deploys import machine_of
 
 
 @dataclass

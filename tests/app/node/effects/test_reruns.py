@@ -18,8 +18,8 @@ from ropewalk.errors import Failed, NotAccepted
 from ropewalk.http.endpoints import CallOptions
 from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
+from tests.app.callables.jobs.test_streams import items_of
 from tests.app.node.effects.journals import operate, settle, view, virtual_node
-from tests.app.test_streams import items_of
 from tests.console.test_actions import form_of
 from tests.console.test_pages import with_console
 from tests.coordination.jobs.test_operating import command

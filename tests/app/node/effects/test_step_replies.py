@@ -26,8 +26,8 @@ from ropewalk.coordination.jobs.messages import RetryJobs
 from ropewalk.http.server import serving
 from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
+from tests.app.database.transactions.test_cancelled_timers import load_sample
 from tests.app.node.effects.journals import settle
-from tests.app.test_cancelled_timers import load_sample
 from tests.runtime.test_replicas import passed
 from tests.waiting import until
 

@@ -25,9 +25,9 @@ from ropewalk.core.machine import NO_ID
 from ropewalk.host.suspendable import wait_on_loop
 from ropewalk.runtime.backups.restore import read_backup, restore
 from ropewalk.runtime.replicas.repartition import split
+from tests.app.database.rows.test_encoded import SEALED
+from tests.app.database.transactions.test_history import MARKER, files_with_marker
 from tests.app.state_machine.repairs.store import Invoice, play, store
-from tests.app.test_encoded import SEALED
-from tests.app.test_history import MARKER, files_with_marker
 from tests.app.test_stored import WRITTEN_NS
 
 

@@ -17,10 +17,10 @@ from ropewalk.app.database.store.keys import encode_key
 from ropewalk.core.consistent_cut import reached
 from ropewalk.runtime.archive.layout import format_time
 from ropewalk.runtime.backups.backup import CannotResume, open_backup, open_step
+from tests.app.data_tools.test_export import run
 from tests.app.state_machine.spanning_commands import club
 from tests.app.state_machine.spanning_commands.club import NAMES, TOTAL
 from tests.app.state_machine.spanning_commands.test_split import CLUB, at_rest, succeed
-from tests.app.test_export import run
 from tests.waiting import pause_up_to, until
 
 

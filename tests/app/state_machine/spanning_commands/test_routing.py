@@ -23,8 +23,8 @@ from ropewalk.app.state_machine.spanning_commands.retries import RuleHistory
 from ropewalk.core.lsm.ordered_store import OrderedStore
 from ropewalk.core.machine import Request
 from ropewalk.core.partitioning import PartitionId
+from tests.app.data_tools.test_export import run
 from tests.app.state_machine.spanning_commands.test_commands import until_unlocked
-from tests.app.test_export import run
 
 PAIRS = [(str(UUID(int=number)), f"Payee-{number}") for number in range(8)]
 

@@ -9,9 +9,9 @@ from ropewalk.app.data_tools.exports.copies import open_copy
 from ropewalk.runtime.backups.backup import open_backup
 from ropewalk.runtime.replicas.repartition import split
 from ropewalk.storage.transfer.backup_format import read_frames
+from tests.app.data_tools.test_export import run
 from tests.app.state_machine.spanning_commands import club
 from tests.app.state_machine.spanning_commands.club import NAMES, TOTAL
-from tests.app.test_export import run
 from tests.waiting import until
 
 CLUB = "tests.app.state_machine.spanning_commands.club:app"

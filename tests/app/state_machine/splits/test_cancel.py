@@ -12,10 +12,10 @@ from ropewalk.runtime.backups.backup import open_backup
 from ropewalk.runtime.backups.restore import restore
 from ropewalk.runtime.service.online_split import SplitRequest, SplitStatus
 from ropewalk.storage.local.memory import MemoryEngine
+from tests.app.node.background.test_attention import Disks, Row
 from tests.app.state_machine.spanning_commands import club
 from tests.app.state_machine.spanning_commands.club import NAMES
 from tests.app.state_machine.spanning_commands.test_copies import advance
-from tests.app.test_attention import Disks, Row
 from tests.runtime.partition.test_leader import seconds_pass
 from tests.runtime.test_placement import virtual
 from tests.splitting import begin_split, split, wait_for_split

@@ -28,11 +28,11 @@ from ropewalk.runtime.backups.restore import restore
 from ropewalk.runtime.cluster.backup_sources import StoredPart
 from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.storage.transfer.buckets import FolderBucket
+from tests.app.data_tools.test_export import run
 from tests.app.state_machine.spanning_commands import club
 from tests.app.state_machine.spanning_commands.club import NAMES, TOTAL
 from tests.app.state_machine.spanning_commands.test_copies import advance
 from tests.app.state_machine.spanning_commands.test_split import CLUB, at_rest, succeed
-from tests.app.test_export import run
 from tests.splitting import begin_split, split, wait_for_split
 from tests.waiting import until
 

@@ -7,7 +7,7 @@
 
 The app validates the value. This module only undoes what spreadsheets and locales do to it.
 
-Checked by: tests/app/test_import.py
+Checked by: tests/app/data_tools/test_import.py
 """
 
 import re

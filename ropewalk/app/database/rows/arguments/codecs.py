@@ -3,7 +3,7 @@
 Pydantic is optional, and is never imported here unless the app has done so. Fields are written under their Python
 names, and read under their aliases too.
 
-Checked by: tests/app/test_calls.py
+Checked by: tests/app/state_machine/test_calls.py
 """
 
 import dataclasses

@@ -1,6 +1,6 @@
 """The `core.json_layouts.Layout` of annotations: where their JSON has fields, defaults, sets and decimals.
 
-Checked by: tests/app/test_equal_calls.py
+Checked by: tests/app/callables/test_equal_calls.py
 """
 
 import dataclasses

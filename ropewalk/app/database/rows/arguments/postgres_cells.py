@@ -1,6 +1,6 @@
 """Arrays and intervals as PostgreSQL prints them with its default settings.
 
-Checked by: tests/app/test_import.py
+Checked by: tests/app/data_tools/test_import.py
 """
 
 import re

@@ -1,6 +1,6 @@
 """`Stored[Row]`, the type of a parameter that takes a row as `ropewalk export` has written it.
 
-Checked by: tests/app/test_round_trip.py
+Checked by: tests/app/data_tools/test_round_trip.py
 """
 
 from typing import Annotated, Any, Final, TypeAlias, TypeVar

@@ -1,7 +1,7 @@
 """The saved contents of rows and collections, from which a savepoint restores them in place.
 
 Promise:    a restored value has the very objects that it had, so each reference to it or to a part of it stays valid.
-Checked by: tests/app/test_nested_commands.py
+Checked by: tests/app/database/transactions/test_nested_commands.py
 """
 
 from collections import deque

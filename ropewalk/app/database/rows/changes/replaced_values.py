@@ -1,7 +1,7 @@
 """The values that an `upgrade` replaces in a table with a history, which are kept with their versions.
 
 Promise:    `renamed` and `dropped` reach them, and none stays in the clear once its field is encoded.
-Checked by: tests/app/test_history_upgrades.py
+Checked by: tests/app/database/rows/test_history_upgrades.py
 """
 
 from collections.abc import Sequence

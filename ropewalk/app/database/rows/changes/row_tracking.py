@@ -4,7 +4,7 @@ Rows are the user's plain objects, so a change is found only by comparing. But a
 has no reference to it, or to a list or other part of it. Reference counts show that, and such a row needs no further
 comparison until it is read again.
 
-Checked by: tests/app/test_costs.py, tests/app/test_properties.py
+Checked by: tests/app/database/transactions/test_costs.py, tests/app/database/transactions/test_properties.py
 """
 
 import gc

@@ -1,6 +1,6 @@
 """The rule that a table says, with `derived=`, what the hooks of its classes mean.
 
-Checked by: tests/app/test_declarations.py
+Checked by: tests/app/callables/test_declarations.py
 """
 
 import inspect

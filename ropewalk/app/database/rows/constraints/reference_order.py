@@ -1,6 +1,6 @@
 """The order in which rows that refer to each other can be written or deleted.
 
-Checked by: tests/app/state_machine/repairs/test_cascades.py, tests/app/test_import_runs.py
+Checked by: tests/app/state_machine/repairs/test_cascades.py, tests/app/data_tools/test_import_runs.py
 """
 
 from collections.abc import Callable, Iterator

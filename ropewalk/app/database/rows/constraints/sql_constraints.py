@@ -1,6 +1,6 @@
 """The constraints that a SQLModel table class declares for SQL. They become unique indexes and references.
 
-Checked by: tests/app/test_row_rules.py, tests/app/database/constraints/test_foreign_keys.py
+Checked by: tests/app/database/rows/test_row_rules.py, tests/app/database/constraints/test_foreign_keys.py
 """
 
 from collections.abc import Collection, Iterator

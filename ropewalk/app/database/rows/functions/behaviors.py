@@ -1,6 +1,6 @@
 """Descriptions of functions that change when their results may change.
 
-Checked by: tests/app/test_deploys.py, tests/app/database/test_behaviors.py
+Checked by: tests/app/state_machine/deploys/test_deploys.py, tests/app/database/test_behaviors.py
 """
 
 import ast

@@ -1,7 +1,7 @@
 """The fields that an index's `key` or `where` reads, by its bytecode. A change of other fields needn't call it.
 
 Promise:    a function that does anything with its row but read fields, directly or in properties, has unknown inputs.
-Checked by: tests/app/test_plan.py
+Checked by: tests/app/database/rows/test_plan.py
 """
 
 import dis

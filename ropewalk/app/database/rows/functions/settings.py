@@ -1,6 +1,6 @@
 """The settings that an index's functions read: attributes of objects, and environment variables.
 
-Checked by: tests/app/test_index_settings.py
+Checked by: tests/app/database/rows/test_index_settings.py
 """
 
 import dis

@@ -4,7 +4,7 @@ Keys sort by type first, so a value of another type would select all rows or non
 type is the field's. For a computed value, and for whether datetimes have a zone, it is that of the indexed values.
 
 Promise:    as in SQL, a row is in no range whose bound would be compared with its None.
-Checked by: tests/app/test_ranges.py
+Checked by: tests/app/database/rows/test_ranges.py
 """
 
 import re

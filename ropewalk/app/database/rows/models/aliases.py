@@ -3,7 +3,7 @@
 The input has the keys that the class's constructor takes: aliases, unless it accepts the fields' names too. A lookup
 finds a field by either. A field whose alias is a path keeps its name, since the rest of that structure is not stored.
 
-Checked by: tests/app/test_derived.py
+Checked by: tests/app/database/rows/test_derived.py
 """
 
 from collections.abc import Mapping

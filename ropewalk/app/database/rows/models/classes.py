@@ -2,7 +2,7 @@
 
 Pydantic is optional, and is used only if the app has imported it.
 
-Checked by: tests/app/test_row_types.py
+Checked by: tests/app/database/rows/test_row_types.py
 """
 
 import dataclasses

@@ -3,7 +3,7 @@
 It runs on a copy, where `super().__init__` only sets the fields, so no validator sees a value twice. It can refuse a
 change, and it restores the private attributes of a decoded object. Its assignments to fields are discarded.
 
-Checked by: tests/app/test_undeclared_hooks.py
+Checked by: tests/app/database/rows/test_undeclared_hooks.py
 """
 
 import inspect

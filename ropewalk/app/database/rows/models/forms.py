@@ -4,7 +4,7 @@
     Any                     {"$ropewalk": "Decimal", "$value": "1.10"}
 
 Promise:    `decode(encode(value))` is equal to the value and has its type. These forms are stored.
-Checked by: tests/app/test_row_types.py
+Checked by: tests/app/database/rows/test_row_types.py
 """
 
 import math

@@ -1,6 +1,6 @@
 """Warnings about the parts of a user's class or value that have no effect. Each is logged once, without values.
 
-Checked by: tests/app/test_ignored.py
+Checked by: tests/app/database/rows/test_ignored.py
 """
 
 import dis

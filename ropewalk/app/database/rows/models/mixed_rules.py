@@ -3,7 +3,7 @@
 Neither the constructor of such a class nor msgspec runs them. So they are deferred until a row is stored, and a value
 is new unless the command has it from a stored row.
 
-Checked by: tests/app/test_row_rules.py
+Checked by: tests/app/database/rows/test_row_rules.py
 """
 
 import sys

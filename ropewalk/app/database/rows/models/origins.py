@@ -3,7 +3,7 @@
 A command notes an object's fields when it reads, receives or constructs it, and later compares. A model also carries
 the names of the fields that bypassed its validators. For both, `watch` wraps methods of classes with validators.
 
-Checked by: tests/app/test_row_types.py
+Checked by: tests/app/database/rows/test_row_types.py
 """
 
 import dataclasses

@@ -1,7 +1,7 @@
 """The forms of Pydantic's core schemas that `rows.models.rules` can take apart. They are not part of its stable API.
 
 Promise:    a class with any other form is refused when it is defined, so none of its rules is skipped.
-Checked by: tests/app/test_pydantic_forms.py
+Checked by: tests/app/database/rows/test_pydantic_forms.py
 """
 
 import dis

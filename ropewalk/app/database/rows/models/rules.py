@@ -1,6 +1,6 @@
 """A row class's validators, taken apart so that each field's can run or be left out.
 
-Checked by: tests/app/test_row_types.py, tests/app/test_row_rules.py
+Checked by: tests/app/database/rows/test_row_types.py, tests/app/database/rows/test_row_rules.py
 """
 
 import sys

@@ -8,7 +8,7 @@ A serializer hides a value, and doesn't only format it, if its output
     for a number or a text of digits, is one word that scrambles the order of other numbers.
 
 Not given:  recognizing a cipher that keeps that order, as a unit's conversion does. `Encoded` needs no test.
-Checked by: tests/app/test_encoded.py
+Checked by: tests/app/database/rows/test_encoded.py
 """
 
 import re

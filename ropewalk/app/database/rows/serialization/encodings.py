@@ -6,7 +6,7 @@
 An encoding may differ at each call, so rows are compared in the clear, and encoded only on their way to the store.
 
 Promise:    only a value with a tag is decoded, and one that can't be decoded is an error. These forms are stored.
-Checked by: tests/app/test_encoded.py
+Checked by: tests/app/database/rows/test_encoded.py
 """
 
 from base64 import b64decode, b64encode

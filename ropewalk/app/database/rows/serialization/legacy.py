@@ -9,7 +9,7 @@
 
 A ciphertext is never read as a value.
 
-Checked by: tests/app/test_earlier_rows.py
+Checked by: tests/app/database/rows/test_earlier_rows.py
 """
 
 from collections.abc import Callable, Collection, Iterator

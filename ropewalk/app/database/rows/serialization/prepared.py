@@ -5,7 +5,7 @@
 
 Promise:    both give the bytes of the class's form; a row that the checking one accepts would pass its library too,
             and be read back as it is.
-Checked by: tests/app/test_prepared.py
+Checked by: tests/app/database/rows/test_prepared.py
 """
 
 from collections.abc import Callable, Mapping

@@ -1,6 +1,6 @@
 """The stored forms of classes with fields, of unions and of `Any`, and the choice of a form for each type.
 
-Checked by: tests/app/test_row_types.py
+Checked by: tests/app/database/rows/test_row_types.py
 """
 
 import dataclasses

@@ -7,7 +7,7 @@ value waits, so a reader also tries its other encodings. A signal has a `digest`
 A value that may only be a copy of a secret has the form of `data_keys`.
 
 Promise:    this form is stored. A value is opened as it was sealed, or not at all.
-Checked by: tests/app/test_stored_values.py
+Checked by: tests/app/database/rows/test_stored_values.py
 """
 
 from base64 import b64decode, b64encode

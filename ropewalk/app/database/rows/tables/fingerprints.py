@@ -1,6 +1,6 @@
 """Descriptions of types that change when the meaning of stored data may change.
 
-Checked by: tests/app/test_deploys.py
+Checked by: tests/app/state_machine/deploys/test_deploys.py
 """
 
 from collections.abc import Iterable, Iterator, Mapping

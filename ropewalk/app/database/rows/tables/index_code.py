@@ -1,7 +1,7 @@
 """The keys and index entries of one table's rows, as generated code.
 
 Promise:    the entries are those of `StoredIndex.entries_of`.
-Checked by: tests/app/test_properties.py, since `app.test` checks the indexes after each command
+Checked by: tests/app/database/transactions/test_properties.py, since `app.test` checks the indexes after each command
 """
 
 from collections.abc import Callable, Iterable, Sequence

@@ -8,7 +8,7 @@ node's environment. So a row is completed before it leaves its partition. A spli
 
 Pure:       no I/O, clock or randomness.
 Promise:    a completed row has the bytes that a pass would have stored. No code of the app is needed.
-Checked by: tests/app/test_missing_values.py
+Checked by: tests/app/database/rows/test_missing_values.py
 """
 
 from collections.abc import Callable, Collection, Mapping

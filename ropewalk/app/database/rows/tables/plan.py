@@ -9,7 +9,7 @@ Any other value always counts as changed, so its row is encoded and compared.
 
 Promise:    a row that matches a snapshot has the JSON that it had then. A snapshot refers to nothing mutable, so it
             doesn't disturb the reference counts of `row_tracking`.
-Checked by: tests/app/test_plan.py
+Checked by: tests/app/database/rows/test_plan.py
 """
 
 from collections.abc import Callable, Collection, Iterable, Sequence

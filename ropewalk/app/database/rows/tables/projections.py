@@ -1,7 +1,7 @@
 """Decoders of some fields of many stored rows, which skip the other fields and build no row.
 
 Promise:    a decoder returns the values that the rows would have, or raises ValueError.
-Checked by: tests/app/test_values.py
+Checked by: tests/app/database/transactions/test_values.py
 """
 
 from collections.abc import Callable, Iterator, Sequence

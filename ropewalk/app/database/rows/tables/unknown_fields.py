@@ -1,7 +1,7 @@
 """A row's fields and enum members that only a later release knows: see `deploys.rollbacks`.
 
 Promise:    an unknown field keeps its bytes, so an encoded one stays encoded.
-Checked by: tests/app/test_rollbacks.py
+Checked by: tests/app/state_machine/deploys/test_rollbacks.py
 """
 
 from collections.abc import Iterable, Mapping

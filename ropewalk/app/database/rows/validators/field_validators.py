@@ -5,7 +5,7 @@
     assigned                              yes, and their result is stored
     of unknown origin                     yes. Their result is stored if a second run leaves it as it is
 
-Checked by: tests/app/test_row_types.py, tests/app/test_row_rules.py
+Checked by: tests/app/database/rows/test_row_types.py, tests/app/database/rows/test_row_rules.py
 """
 
 from collections.abc import Mapping

@@ -13,7 +13,7 @@ Promise:    a hook never replaces a value that the command has given to an unlis
             unless the field has `init=False` and no default, so that the hook has only given it its first value.
             It is refused too if a listed field depends on an unlisted one that each run changes further.
 Not given:  noticing that a listed field comes from a discarded value which replaces the stored one, as a time does.
-Checked by: tests/app/test_derived.py, tests/app/test_undeclared_hooks.py
+Checked by: tests/app/database/rows/test_derived.py, tests/app/database/rows/test_undeclared_hooks.py
 """
 
 from collections.abc import Collection

@@ -1,6 +1,6 @@
 """The CHECK constraints of a SQLModel table class, as far as `sql_conditions` can evaluate them.
 
-Checked by: tests/app/test_row_rules.py
+Checked by: tests/app/database/rows/test_row_rules.py
 """
 
 from collections.abc import Iterator

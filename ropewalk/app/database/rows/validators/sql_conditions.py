@@ -6,7 +6,7 @@
 
 Both sides of a comparison must be of one kind. Texts have no order here, since that depends on a collation.
 
-Checked by: tests/app/test_sql_conditions.py
+Checked by: tests/app/database/rows/test_sql_conditions.py
 """
 
 import operator

@@ -1,6 +1,6 @@
 """Validation of a changed row, from the inside out: types and bounds, `field_validators`, and hooks by their rule.
 
-Checked by: tests/app/test_row_types.py, tests/app/test_row_rules.py
+Checked by: tests/app/database/rows/test_row_types.py, tests/app/database/rows/test_row_rules.py
 """
 
 from collections.abc import Callable

@@ -1,0 +1,94 @@
+"""Refusals that escape from the calls of a job or a workflow's step."""
+
+import pytest
+
+from ropewalk import App, Flow, Refuse
+from ropewalk.app import AppUsageError
+from ropewalk.errors import Failed, Rejected
+from tests.app.callables.jobs.test_jobs import served
+
+
+def refunds():
+    app = App("refunds")
+
+    @app.command(internal=True)
+    def mark() -> None: ...
+
+    @app.command
+    def book(amount: int) -> None: ...
+
+    @app.job
+    async def decline() -> None:
+        raise Rejected("Declined.")
+
+    @app.job(tries=1)
+    def refund(how: str) -> None:
+        if how == "internal":
+            mark.call_sync()
+        elif how == "invalid":
+            book.call_sync("secret")
+        elif how == "nested":
+            decline.call_sync()
+        raise Refuse("own")
+
+    return app, mark, refund
+
+
+def test_a_test_raises_for_a_job_that_calls_an_internal_command():
+    app, _, refund = refunds()
+    with app.test(), pytest.raises(AppUsageError, match="It is internal"):
+        refund.start_sync("internal")
+
+
+def test_a_job_that_calls_an_internal_command_becomes_a_dead_letter():
+    app, _, refund = refunds()
+    with app.open("memory:"), pytest.raises(Failed, match="dead letter"):
+        refund.call_sync("internal")
+
+
+def test_a_job_that_calls_a_command_that_the_server_lacks_becomes_a_dead_letter():
+    app, newer = App("caller"), refunds()[0]
+
+    @newer.command
+    def added() -> None: ...
+
+    @app.job(tries=1)
+    async def use() -> None:
+        await added.call()
+
+    with served(refunds()[0]) as url, newer.connect(url), app.open("memory:"), pytest.raises(Failed, match="dead"):
+        use.call_sync()
+
+
+@pytest.mark.parametrize(
+    ("how", "error", "text"),
+    [
+        ("own", Refuse, "^own$"),
+        ("invalid", Failed, "was refused: invalid_argument"),
+        ("nested", Failed, "was refused: rejected"),
+    ],
+)
+def test_only_a_jobs_own_refusal_reaches_its_caller(how, error, text, caplog):
+    app, _, refund = refunds()
+    with app.test(), pytest.raises(error, match=text):
+        refund.call_sync(how)
+    assert "secret" not in caplog.text
+
+
+def test_a_step_whose_call_is_rejected_is_undone():
+    (app, mark, _), effects = refunds(), []
+
+    async def charge() -> None:
+        effects.append("charged")
+        await mark.call()
+
+    async def repay() -> None:
+        effects.append("repaid")
+
+    @app.workflow(on_failure="compensate")
+    async def buy(flow: Flow) -> None:
+        await flow.do(charge, undo=repay, tries=1)
+
+    with app.open("memory:"), pytest.raises(Rejected, match="used its tries"):
+        buy.call_sync()
+    assert effects == ["charged", "repaid"]

@@ -1,0 +1,104 @@
+"""An index is rebuilt when anything that its function reads has changed, and otherwise not."""
+
+import logging
+import os
+from dataclasses import astuple, dataclass
+from functools import cache
+from types import SimpleNamespace
+
+import pytest
+
+from ropewalk import Refuse
+from ropewalk.app.database.rows.functions.behaviors import behavior_of, index_behavior
+from tests.app.state_machine.deploys.test_deploys import machine_of, version
+
+LOG = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class Settings:
+    limit: int
+
+    def is_large(self, row):
+        return row.x >= self.limit
+
+    def __call__(self, row):
+        return self.is_large(row)
+
+
+class LazySettings:
+    def __init__(self, settings):
+        self._wrapped = settings
+
+    def __getattr__(self, name):
+        return getattr(self._wrapped, name)
+
+
+def exceeds(row, settings):
+    return row.x >= settings.limit
+
+
+def conditions(settings):
+    nested, lazy, by_name = SimpleNamespace(review=settings), LazySettings(settings), {"eur": settings}
+    get_settings = cache(lambda: Settings(int(os.environ[VARIABLE])))
+    return {
+        "attribute": lambda row: row.x >= settings.limit,
+        "nested": lambda row: row.x >= nested.review.limit,
+        "lazy": lambda row: row.x >= lazy.limit,
+        "in a dict": lambda row: row.x >= by_name["eur"].limit,
+        "passed on": lambda row: exceeds(row, settings),
+        "method": lambda row: settings.is_large(row),
+        "bound method": settings.is_large,
+        "callable": settings,
+        "factory": lambda row: row.x >= get_settings().limit,
+        "environment": lambda row: row.x >= int(os.getenv("REVIEW_FROM", "0")),
+    }
+
+
+VARIABLE = "REVIEW_FROM"
+
+
+@pytest.mark.parametrize("kind", conditions(Settings(0)))
+def test_an_index_follows_a_setting(kind, monkeypatch):
+    def release(limit):
+        monkeypatch.setenv(VARIABLE, str(limit))
+        return version(("x", int), index=lambda table: table.index("x", where=conditions(Settings(limit))[kind]))
+
+    with (first := release(10)).app.test() as test:
+        test.put(first.table, first.row(1, 3))
+        test.put(first.table, first.row(2, 20))
+        indexes = machine_of(test).schema.tables["Row"].indexes
+        test.restart(release(10).app)
+        assert machine_of(test).schema.tables["Row"].indexes == indexes
+        for limit, found in (1, [3, 20]), (10, [20]):
+            test.restart((new := release(limit)).app)
+            assert new.do(lambda: [each.x for each in new.index.find()]) == found
+
+
+def test_an_attribute_that_the_function_does_not_read_changes_nothing():
+    def behavior(settings):
+        return index_behavior([lambda row: row.x >= settings.limit], object)
+
+    assert behavior(SimpleNamespace(limit=5, x=1, host="a")) == behavior(SimpleNamespace(limit=5, x=2, host="b"))
+
+
+def test_a_function_without_settings_keeps_the_checksum_of_0_9():
+    def key(row):
+        LOG.debug("Indexing %s", row.name)
+        return row.name.lower()
+
+    assert index_behavior([key, None], object) == behavior_of([key, None])
+
+
+@pytest.mark.parametrize("partitions", [1, 3])
+def test_a_unique_index_on_the_whole_row_follows_an_added_field_and_its_rollback(partitions):
+    def index(table):
+        return table.unique(name="content", key=lambda row: astuple(row)[1:])
+
+    old, new = version(("x", int), index=index), version(("x", int), ("note", str, ""), index=index)
+    with old.app.test(partitions=partitions) as test:
+        test.put(old.table, old.row(1, 500))
+        for code in new, old, new:
+            test.restart(code.app)
+            with pytest.raises(Refuse, match="unique index content"):
+                code.do(lambda: code.table.add(code.row(2, 500)))  # noqa: B023 - called at once
