@@ -3,7 +3,7 @@
 A node collects them in its `observability.attention.AttentionList`.
 
 Pure:       no I/O, clock or randomness.
-Checked by: tests/runtime/test_attention.py
+Checked by: tests/runtime/node/test_attention.py
 """
 
 from collections.abc import Iterable

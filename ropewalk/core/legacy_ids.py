@@ -4,7 +4,7 @@ Those releases treated the string "order-1" and the Idempotency-Key order-1 as d
 So a legacy id is read as a prefix plus its MessagePack. When the first term under newer rules opens, it is converted
 to the current id for its text (`DeduplicationWindow.convert_legacy_ids`).
 
-Checked by: tests/runtime/test_request_ids.py
+Checked by: tests/runtime/service/test_request_ids.py
 """
 
 from typing import Final

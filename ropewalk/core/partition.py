@@ -11,7 +11,7 @@ Pure:       no I/O, clock or randomness.
 Promise:    the state after position p is a function of the records up to p, however they were batched, repeated or
             interleaved with those of deposed leaders.
 Checked by: tests/core/test_partition.py, ropewalk.testing.simulation.single_partition,
-            tests/runtime/test_wrong_values.py
+            tests/runtime/service/test_wrong_values.py
 """
 
 import math

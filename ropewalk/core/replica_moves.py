@@ -10,7 +10,8 @@ Each node plans for itself, from the roster and from what the others report. The
 Pure:       no I/O, clock or randomness.
 Promise:    a replica is dropped only if other nodes, which don't call theirs surplus, reported one that had caught up
             after this node had announced its own as surplus. So nodes with different rosters can't drop them all.
-Checked by: tests/core/test_replica_moves.py, tests/runtime/test_placement.py, ropewalk.testing.simulation.placement
+Checked by: tests/core/test_replica_moves.py, tests/runtime/cluster/test_placement.py,
+            ropewalk.testing.simulation.placement
 """
 
 from collections.abc import Callable, Mapping, Sequence

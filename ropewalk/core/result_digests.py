@@ -9,7 +9,7 @@ where the two programs encode replies or values differently, for example because
 
 Promise:    no replica continues from a state that contradicts what callers were told, as far as results were noted.
 Not given:  any check of records from releases that noted no results.
-Checked by: tests/core/test_result_digests.py, tests/runtime/test_replays.py
+Checked by: tests/core/test_result_digests.py, tests/runtime/determinism/test_replays.py
 """
 
 from collections import deque

@@ -11,7 +11,7 @@ access control, this is the one place where its caller is identified and its per
 read. Plain commands and queries take a shorter way, with the same checks: `ropewalk.http.protocol.direct_commands`.
 
 Promise:    every error is a problem (RFC 9457) that says whether anything happened.
-Checked by: tests/http/test_edge.py, tests/runtime/test_traces.py, tests/access/test_route_table.py
+Checked by: tests/http/test_edge.py, tests/observability/test_traces.py, tests/access/test_route_table.py
 """
 
 import logging

@@ -10,7 +10,7 @@ So it must be idempotent, and write only to that partition.
 Promise:    the handler gets the call's request id, deadline, priority and caller; NotAccepted means that no run of it
             had an effect.
 Not given:  the other call options.
-Checked by: tests/http/test_leader_handlers.py, tests/runtime/test_round_trips.py
+Checked by: tests/http/test_leader_handlers.py, tests/runtime/cluster/test_round_trips.py
 """
 
 from collections.abc import Awaitable, Callable

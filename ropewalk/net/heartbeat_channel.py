@@ -3,7 +3,7 @@
 Heartbeats pass through the engine's servers. So a process that is cut off from its logs is not heard.
 
 Not given:  delivery. A heartbeat that can't be sent at once is dropped.
-Checked by: tests/runtime/test_busy_leaders.py
+Checked by: tests/runtime/cluster/test_busy_leaders.py
 """
 
 from collections.abc import Awaitable, Callable

@@ -5,7 +5,7 @@
 
 Promise:    no item waits for longer than `linger_s()` and `gather_s` together. Without those, batches begin in the
             order of their items. A caller that is cancelled does not affect the others.
-Checked by: tests/net/test_request_batcher.py, tests/runtime/test_remote_partition.py
+Checked by: tests/net/test_request_batcher.py, tests/runtime/calls/test_remote_partition.py
 """
 
 import asyncio

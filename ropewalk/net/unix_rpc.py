@@ -6,7 +6,7 @@ With `UnixRpc`, one process at a time serves all names. In a `UnixMesh`, each se
     response    [number, bytes], or [number, nil] if the name is not served
 
 Promise:    that of `ropewalk.net.rpc`. A request ends as soon as its connection does.
-Checked by: tests/runtime/test_shared_node.py, tests/runtime/test_workers.py
+Checked by: tests/runtime/node/test_shared_node.py, tests/runtime/replicas/test_workers.py
 """
 
 import asyncio

@@ -2,7 +2,7 @@
 
 A socket is as private as the folder that holds it.
 
-Checked by: tests/runtime/test_shared_node.py
+Checked by: tests/runtime/node/test_shared_node.py
 """
 
 import asyncio

@@ -8,7 +8,7 @@
 Nothing is stored: an entry leaves the list when its source no longer reports it.
 Notices have a second list, which fires no alert. `alert_on` moves kinds of them to the first.
 
-Checked by: tests/runtime/test_attention.py, tests/app/node/background/test_attention.py
+Checked by: tests/runtime/node/test_attention.py, tests/app/node/background/test_attention.py
 """
 
 import asyncio

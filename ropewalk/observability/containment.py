@@ -2,7 +2,7 @@
 
 A program's own span processors and samplers run inside these calls, and OpenTelemetry passes their errors on.
 
-Checked by: tests/runtime/test_containment.py
+Checked by: tests/observability/test_containment.py
 """
 
 import logging

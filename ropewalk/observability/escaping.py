@@ -5,7 +5,7 @@
 Promise:    a record of the logger `ropewalk` has a message of one line, and so has each exception in its traceback,
             with whatever handlers the program has set up.
 Not given:  this for a handler that formats `exc_info` itself instead of using `exc_text`.
-Checked by: tests/runtime/test_log_escaping.py
+Checked by: tests/observability/test_log_escaping.py
 """
 
 import logging

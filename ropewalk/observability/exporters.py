@@ -8,7 +8,7 @@
 OTLP is the default exporter, once an endpoint is given: a service that nobody configured sends nothing. What can't be
 understood is ignored with a warning, as the specification asks.
 
-Checked by: tests/runtime/test_telemetry.py, tests/cli/test_serve.py
+Checked by: tests/observability/test_telemetry.py, tests/cli/test_serve.py
 """
 
 import logging

@@ -2,7 +2,7 @@
 
     WARNING … trace_id=0af7651916cd43dd8448eb211c80319c span_id=b7ad6b7169203331
 
-Checked by: tests/runtime/test_telemetry.py
+Checked by: tests/observability/test_telemetry.py
 """
 
 import logging

@@ -4,7 +4,7 @@ OpenTelemetry has instruments of its own; a second count of everything could dif
 would read is translated: counters become sums, and histograms stay histograms. Both are cumulative, unless
 OTEL_EXPORTER_OTLP_METRICS_TEMPORALITY_PREFERENCE asks for deltas.
 
-Checked by: tests/runtime/test_telemetry.py
+Checked by: tests/observability/test_telemetry.py
 """
 
 import asyncio

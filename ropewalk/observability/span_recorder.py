@@ -7,7 +7,7 @@
 OpenTelemetry's SDK makes the spans, at 40 µs of processor time each. It takes 30 ms to import, which the first span
 pays instead of start-up. An untraced request costs one clock read.
 
-Checked by: tests/runtime/test_kept_traces.py
+Checked by: tests/observability/test_kept_traces.py
 """
 
 import logging

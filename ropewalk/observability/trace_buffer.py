@@ -1,6 +1,6 @@
 """A bounded in-memory buffer of a process's latest traces. Slow and failed ones are retained longer.
 
-Checked by: tests/runtime/test_kept_traces.py
+Checked by: tests/observability/test_kept_traces.py
 """
 
 from collections import OrderedDict

@@ -10,7 +10,7 @@ bytes) and trace state. Unsampled spans have no context. Externally it is a `tra
 
 A trace is propagated to other systems only if this process exports traces, or a caller started the trace.
 
-Checked by: tests/runtime/test_traces.py, test_traces_onward.py
+Checked by: tests/observability/test_traces.py, test_traces_onward.py
 """
 
 import re

@@ -16,7 +16,7 @@ from tests.access.secured import access_folder
 from tests.cli.running import ROOT
 from tests.waiting import Wait
 
-SERVICE = "tests.runtime.test_handles:COUNTERS"
+SERVICE = "tests.runtime.service.test_handles:COUNTERS"
 
 
 @contextmanager

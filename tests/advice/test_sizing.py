@@ -18,7 +18,7 @@ from ropewalk.advice.workload_file import workload_of
 from ropewalk.cli.launch.serve import serve
 from ropewalk.core.limits import PARTITIONS_MAX
 from tests.advice.workloads import answers, workload
-from tests.runtime.test_scale_out import CLUSTER_COSTS, COSTS, ROUTER_COSTS
+from tests.runtime.cluster.test_scale_out import CLUSTER_COSTS, COSTS, ROUTER_COSTS
 
 PAY = {"name": "pay", "checks": True}
 COUNT = {"name": "count", "merges": True}

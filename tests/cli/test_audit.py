@@ -14,7 +14,7 @@ from ropewalk import open_engine, open_node
 from tests import patient_httpx as httpx
 from tests.cli.running import ROOT, ropewalk, running
 from tests.runtime.counter import Add
-from tests.runtime.test_node import counters
+from tests.runtime.node.test_node import counters
 
 
 def fill(folder: Path) -> None:

@@ -12,7 +12,7 @@ from ropewalk.runtime.cluster import Placement
 from ropewalk.startup.garbage_collector import GarbageCollector
 from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual
-from tests.runtime.test_handles import COUNTERS, added
+from tests.runtime.service.test_handles import COUNTERS, added
 from tests.waiting import until
 
 

@@ -25,11 +25,11 @@ from ropewalk.cli.main import main
 from ropewalk.storage.local.memory import MemoryEngine
 from tests.cli.running import ROOT
 from tests.ports import consecutive_ports
-from tests.runtime.test_backup import back_up
-from tests.runtime.test_handles import COUNTERS, Add
+from tests.runtime.backups.test_backup import back_up
+from tests.runtime.service.test_handles import COUNTERS, Add
 from tests.waiting import Wait
 
-SERVICE = "tests.runtime.test_handles:COUNTERS"
+SERVICE = "tests.runtime.service.test_handles:COUNTERS"
 
 
 @contextmanager

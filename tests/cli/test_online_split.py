@@ -27,7 +27,7 @@ from tests import patient_httpx as httpx
 from tests.access.secured import secured
 from tests.cli import tenants
 from tests.cli.running import ROOT, asked, ropewalk, running
-from tests.runtime.test_handles import COUNTERS
+from tests.runtime.service.test_handles import COUNTERS
 
 SPLIT = "/cluster/split"
 Tier = Enum("Tier", {"GOLD": "gold"})

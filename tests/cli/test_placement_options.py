@@ -6,7 +6,7 @@ from click.testing import CliRunner
 from ropewalk.cli.launch.nodes import _ports
 from ropewalk.cli.launch.serve import serve
 
-SERVICE = "tests.runtime.test_handles:COUNTERS"
+SERVICE = "tests.runtime.service.test_handles:COUNTERS"
 
 
 @pytest.mark.parametrize(

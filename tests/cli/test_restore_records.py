@@ -26,7 +26,7 @@ from tests.events.test_identities import cursors
 from tests.events.test_subscriptions import counting, sales, sell_all, wait_for
 from tests.events.webhooks.receiver import receiving
 from tests.events.webhooks.shop import Shop
-from tests.runtime.test_placement import cluster, virtual
+from tests.runtime.cluster.test_placement import cluster, virtual
 from tests.systems.clinical.cli.test_remote import run as run_clinical
 from tests.systems.clinical.sites import open_site, patient
 from tests.waiting import until

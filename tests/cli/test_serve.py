@@ -301,7 +301,7 @@ def test_the_default_folder_is_not_created_while_the_one_beside_the_module_has_t
 
     site, elsewhere = tmp_path / "site", tmp_path / "elsewhere"
     (site / package).mkdir(parents=True)
-    (site / package / "shop.py").write_text("from tests.runtime.test_handles import COUNTERS\n")
+    (site / package / "shop.py").write_text("from tests.runtime.service.test_handles import COUNTERS\n")
     assert start(site) == f"The new data is in {site}/counters-data.\n"
     assert f"it has data in {site}/counters-data" in start(elsewhere)
     assert not [*elsewhere.iterdir()]

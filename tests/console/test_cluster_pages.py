@@ -8,7 +8,7 @@ from typing import Any
 from ropewalk.storage.local.shared_memory import SharedMemory
 from tests.console.consoles import Opened, consoled
 from tests.console.test_actions import act
-from tests.runtime.test_handles import COUNTERS
+from tests.runtime.service.test_handles import COUNTERS
 
 
 @asynccontextmanager

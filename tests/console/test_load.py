@@ -13,7 +13,7 @@ from ropewalk.app.data_tools.console.split_advice import ProcessLoad, load_of
 from ropewalk.app.database.store.keys import encode_key
 from ropewalk.host.system import now_ns
 from tests.access.test_console import HTML, consoled
-from tests.runtime.test_scale_out import CLUSTER_COSTS, COSTS, ROUTER_COSTS
+from tests.runtime.cluster.test_scale_out import CLUSTER_COSTS, COSTS, ROUTER_COSTS
 
 
 @pytest.fixture(autouse=True)

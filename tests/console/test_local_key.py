@@ -12,7 +12,7 @@ from ropewalk.errors import Rejected
 from ropewalk.net.security import local_key
 from ropewalk.net.security.local_key import folder, kept_key, key_at
 from ropewalk.testing.virtual_time import run_virtual
-from tests.runtime.test_replicas import passed
+from tests.runtime.replicas.test_replicas import passed
 
 URL = "http://127.0.0.1:8080"
 

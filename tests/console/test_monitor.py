@@ -23,9 +23,9 @@ from ropewalk.runtime.node.node import open_nodes
 from ropewalk.storage.local.shared_memory import SharedMemory
 from tests.console.consoles import Opened
 from tests.console.test_pages import with_console
+from tests.runtime.cluster.test_placement import virtual
+from tests.runtime.replicas.test_replicas import Counting, passed
 from tests.runtime.served import counters
-from tests.runtime.test_placement import virtual
-from tests.runtime.test_replicas import Counting, passed
 
 
 def appends(**within: int) -> list[int]:

@@ -28,7 +28,7 @@ from ropewalk.storage.local.sqlite import SqliteEngine, open_folder
 from ropewalk.testing.workloads.transactions import Deposit, Move, bank
 from ropewalk.testing.workloads.travel_services import TRIP, Stock, Trip, houses, travel
 from tests.coordination.joined import Joined
-from tests.runtime.test_backup import restored
+from tests.runtime.backups.test_backup import restored
 from tests.waiting import until
 
 HOUR_NS = 3_600 * 10**9

@@ -36,8 +36,8 @@ from tests.events.test_subscriptions import sales, sell_all, spread, wait_until_
 from tests.events.test_views_rebuilt import Everything, Sell
 from tests.events.test_views_rebuilt import sales as sold
 from tests.runtime.elsewhere import as_elsewhere
-from tests.runtime.test_handles import Add
-from tests.runtime.test_replicas import two_nodes
+from tests.runtime.replicas.test_replicas import two_nodes
+from tests.runtime.service.test_handles import Add
 from tests.waiting import until
 
 

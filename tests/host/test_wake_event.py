@@ -6,7 +6,7 @@ import pytest
 
 from ropewalk.host.wake_event import WakeEvent
 from ropewalk.testing.virtual_time import run_virtual
-from tests.runtime.test_replicas import passed
+from tests.runtime.replicas.test_replicas import passed
 
 
 @pytest.mark.parametrize(("set_at_s", "ends_s"), [(0, 0), (1, 1), (2, 2), (3, 2)])

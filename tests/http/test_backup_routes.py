@@ -15,7 +15,7 @@ from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.storage.transfer.backup_format import Head, read_frames
 from tests import patient_httpx as httpx
-from tests.runtime.test_backup import restored
+from tests.runtime.backups.test_backup import restored
 from tests.runtime.town import Fill, town
 from tests.waiting import until
 

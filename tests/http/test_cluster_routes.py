@@ -8,7 +8,7 @@ from ropewalk.extensions import why_uncompiled
 from ropewalk.http.server import serving
 from ropewalk.storage.local.shared_memory import SharedMemory
 from tests import patient_httpx as httpx
-from tests.runtime.test_handles import COUNTERS
+from tests.runtime.service.test_handles import COUNTERS
 
 
 def test_any_node_tells_who_leads_and_moves_it() -> None:

@@ -28,8 +28,8 @@ from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests import patient_httpx as httpx
 from tests.access.secured import problem, secured
 from tests.http.test_connections import GET, Answer, Client, connected
-from tests.runtime.test_placement import cluster
-from tests.runtime.test_replicas import passed
+from tests.runtime.cluster.test_placement import cluster
+from tests.runtime.replicas.test_replicas import passed
 from tests.waiting import Wait, until
 
 pytestmark = pytest.mark.anyio

@@ -33,8 +33,8 @@ from ropewalk.testing.virtual_time import run_virtual
 from tests.access.secured import problem, secured
 from tests.http.test_connections import connected
 from tests.http.test_direct_commands import Counted, client_of
-from tests.runtime.test_placement import cluster
-from tests.runtime.test_replicas import passed
+from tests.runtime.cluster.test_placement import cluster
+from tests.runtime.replicas.test_replicas import passed
 from tests.waiting import Wait, until
 
 pytestmark = pytest.mark.anyio

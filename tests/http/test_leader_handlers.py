@@ -14,10 +14,10 @@ from ropewalk.net import Priority
 from ropewalk.runtime import Reply
 from ropewalk.runtime.calls.rpc_server import LEADER_HANDLERS
 from ropewalk.testing.virtual_time import run_virtual
+from tests.runtime.cluster.test_placement import virtual
 from tests.runtime.distant_regions import three_regions
-from tests.runtime.test_handles import COUNTERS, Add
-from tests.runtime.test_placement import virtual
-from tests.runtime.test_replicas import passed
+from tests.runtime.replicas.test_replicas import passed
+from tests.runtime.service.test_handles import COUNTERS, Add
 
 SERVICE = replace(COUNTERS, partitions=1)
 TERMS = CallOptions(b"1" * 16, 30, priority=Priority.CRITICAL, caller=Caller("key:ada", only={"bank": "1"}))

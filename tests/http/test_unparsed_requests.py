@@ -30,8 +30,8 @@ from ropewalk.storage.local.shared_memory import MemoryRpcTransport, SharedMemor
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.access.secured import secured
 from tests.http.test_direct_commands import Counted, client_of
-from tests.runtime.test_placement import cluster
-from tests.runtime.test_replicas import passed
+from tests.runtime.cluster.test_placement import cluster
+from tests.runtime.replicas.test_replicas import passed
 from tests.splitting import split
 from tests.waiting import Wait, until
 

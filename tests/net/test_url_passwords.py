@@ -16,7 +16,7 @@ from ropewalk.http.reverse_proxy import ForwardedRequest, forwarding
 from ropewalk.replication.sites.exchange import Exchange
 from tests import patient_httpx as httpx
 from tests.events.webhooks.receiver import CLOSED, answer, receiving
-from tests.runtime.test_handles import COUNTERS
+from tests.runtime.service.test_handles import COUNTERS
 from tests.systems.clinical.sites import open_site
 from tests.systems.clinical.test_strong import caught_up
 from tests.waiting import until

@@ -7,8 +7,8 @@ from ropewalk.errors import OutcomeUnknown
 from ropewalk.host.tasks import open_tasks
 from ropewalk.runtime import Bounds, Placement
 from ropewalk.storage.local.shared_memory import SharedMemoryEngine
-from tests.runtime.test_placement import Nodes
-from tests.runtime.test_replicas import passed
+from tests.runtime.cluster.test_placement import Nodes
+from tests.runtime.replicas.test_replicas import passed
 
 TRIP_S = 0.08
 REGIONS = ("eu", "us", "ap")

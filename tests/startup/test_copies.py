@@ -25,8 +25,8 @@ from tests import patient_httpx as httpx
 from tests.cli.archived_app import add, app, numbers
 from tests.cli.running import asked, ropewalk, running
 from tests.events.webhooks.shop import Pay, Shop, apply
-from tests.runtime.test_handles import COUNTERS
-from tests.runtime.test_replicas import passed
+from tests.runtime.replicas.test_replicas import passed
+from tests.runtime.service.test_handles import COUNTERS
 from tests.waiting import until_sync
 
 

@@ -13,7 +13,7 @@ from ropewalk.storage.local.files import FolderInUse
 from ropewalk.storage.urls import open_engine
 from tests import patient_httpx as httpx
 from tests.cli.running import ROOT
-from tests.runtime.test_handles import COUNTERS
+from tests.runtime.service.test_handles import COUNTERS
 from tests.startup.shop import shop
 
 NUMBERS = count()

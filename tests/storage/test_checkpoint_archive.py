@@ -30,7 +30,7 @@ from ropewalk.storage.ports.checkpoint_archive import (
 from ropewalk.storage.ports.engine import Engine, Storage
 from ropewalk.storage.ports.snapshots import copy_snapshot, read_blob_names, read_stored, write_snapshot
 from ropewalk.storage.urls import open_engine
-from tests.runtime.test_backup import back_up, restored
+from tests.runtime.backups.test_backup import back_up, restored
 from tests.storage.journals import BOUNDS, Note, journals, noted
 from tests.storage.nats.conftest import one_server  # noqa: F401
 from tests.storage.postgresql.conftest import database  # noqa: F401

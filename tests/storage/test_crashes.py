@@ -14,7 +14,7 @@ from ropewalk import open_engine, open_node
 from ropewalk.errors import Damaged, NotAccepted
 from ropewalk.storage.local.sqlite import SqliteLog
 from tests.runtime.counter import Add
-from tests.runtime.test_node import counters
+from tests.runtime.node.test_node import counters
 from tests.storage.conformance.crashes import check_crashes
 from tests.storage.conformance.ports import payloads
 
@@ -128,7 +128,7 @@ import asyncio, resource, sys
 from ropewalk import open_engine, open_node
 from ropewalk.errors import RopewalkError
 from tests.runtime.counter import Add
-from tests.runtime.test_node import counters
+from tests.runtime.node.test_node import counters
 
 async def main():
     async with open_node(counters(1), open_engine(f"sqlite:{sys.argv[1]}")) as node:

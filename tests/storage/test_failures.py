@@ -25,7 +25,7 @@ from ropewalk.storage.local.sqlite import SqliteEngine, SqliteLog
 from ropewalk.storage.ports.engine import Storage
 from ropewalk.storage.ports.snapshots import write_snapshot
 from tests.runtime.counter import Add, counter
-from tests.runtime.test_node import counters
+from tests.runtime.node.test_node import counters
 from tests.storage.conformance.ports import payloads
 
 

@@ -10,7 +10,7 @@ from ropewalk.errors import Damaged
 from ropewalk.runtime.partition.calls import Bounds
 from ropewalk.storage.failover.stream_failover import Course, Item, Kind, decode, encode, look
 from tests.runtime.partition.test_pipeline import SENT_AHEAD
-from tests.runtime.test_handles import COUNTERS, Add
+from tests.runtime.service.test_handles import COUNTERS, Add
 from tests.storage.conformance.ports import payloads
 from tests.storage.nats.conftest import one_server  # noqa: F401
 from tests.storage.postgresql.conftest import database  # noqa: F401

@@ -11,7 +11,7 @@ from ropewalk.core.chain import Position
 from ropewalk.runtime import Bounds, Placement
 from ropewalk.runtime.cluster.home_regions import HomeRegions
 from ropewalk.runtime.partition.recovery import has_records_after
-from tests.runtime.test_handles import COUNTERS, Add
+from tests.runtime.service.test_handles import COUNTERS, Add
 from tests.storage.nats.conftest import one_server  # noqa: F401
 from tests.storage.postgresql.conftest import database  # noqa: F401
 from tests.storage.test_checkpoint_archive import cluster  # noqa: F401

@@ -19,7 +19,7 @@ from ropewalk.testing.promises import Promise, State
 from ropewalk.testing.verdict import Violation
 from ropewalk.testing.virtual_time import run_virtual
 from ropewalk.testing.workloads.transactions import TransfersOnNodes
-from tests.runtime.test_replicas import passed
+from tests.runtime.replicas.test_replicas import passed
 
 SECONDS = 1.0
 

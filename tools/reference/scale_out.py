@@ -1,6 +1,6 @@
 """The ratios that the advisor and the console use, and their tables in the manual, from the benchmarks' results.
 
-Checked by: tests/runtime/test_scale_out.py
+Checked by: tests/runtime/cluster/test_scale_out.py
 """
 
 from collections.abc import Mapping

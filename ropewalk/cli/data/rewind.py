@@ -1,6 +1,6 @@
 """`ropewalk rewind`: resets a running service's time to the node's clock after it ran ahead.
 
-Checked by: tests/runtime/test_rewind.py
+Checked by: tests/runtime/cluster/test_rewind.py
 """
 
 from datetime import timedelta

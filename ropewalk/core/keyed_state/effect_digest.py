@@ -7,7 +7,7 @@
 A new field with a default changes a command's bytes, and needs no new version.
 
 Pure:       no I/O, clock or randomness.
-Checked by: tests/runtime/test_replayed_effects.py
+Checked by: tests/runtime/determinism/test_replayed_effects.py
 """
 
 from collections.abc import Iterable, Sequence

@@ -7,7 +7,7 @@
 Decoding succeeds, so nothing else notices. Removing one field and adding another looks the same, so a class lists
 the fields that it has lost on purpose, as `removed_fields = ("balance",)`.
 
-Checked by: tests/runtime/test_renamed_fields.py
+Checked by: tests/runtime/service/test_renamed_fields.py
 """
 
 import dataclasses

@@ -9,7 +9,7 @@ the written forms, and a value is restored if that explains its difference.
 
 Pure:       no I/O, clock or randomness.
 Not given:  an undo for such a value if an earlier command has also changed it without writing it.
-Checked by: tests/runtime/test_keyed_mistakes.py
+Checked by: tests/runtime/service/test_keyed_mistakes.py
 """
 
 from collections.abc import Callable, Iterable

@@ -13,7 +13,7 @@ SQL mirrors take several a second.
 
 Promise:    a backup is a consistent state that includes everything acknowledged before it was requested. It has
             every log that a split has begun to fill by then.
-Checked by: tests/runtime/test_backup.py, test_steps.py, tests/storage/nats/test_backup.py
+Checked by: tests/runtime/backups/test_backup.py, test_steps.py, tests/storage/nats/test_backup.py
 """
 
 import asyncio

@@ -7,7 +7,7 @@ Tokens, fencing tokens and the replies to retried requests stay valid. After a s
 that keep their number (`ropewalk.runtime.replicas.repartition`).
 
 Promise:    what is restored is what the backup holds; no service starts from a restore that was cut off.
-Checked by: tests/runtime/test_backup.py, test_restore_divided.py
+Checked by: tests/runtime/backups/test_backup.py, test_restore_divided.py
 """
 
 import asyncio

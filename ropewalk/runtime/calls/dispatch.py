@@ -8,7 +8,8 @@ Unlike the requests of one `submit`, they may be in different records, and each 
 Promise:    each request gets one outcome, which is what a `submit` of it alone would have returned or raised; a
             cancelled request is not sent again.
 Not given:  their order, if one is refused, the leader changes, or this process runs them (`offloading`).
-Checked by: tests/runtime/test_dispatch.py, tests/http/test_direct_commands.py, tests/runtime/test_remote_partition.py
+Checked by: tests/runtime/calls/test_dispatch.py, tests/http/test_direct_commands.py,
+            tests/runtime/calls/test_remote_partition.py
 """
 
 import asyncio

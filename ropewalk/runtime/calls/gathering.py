@@ -5,7 +5,7 @@ Group commit can't wait for them, since only the senders know how many callers t
 
 Promise:    only a busy process waits, as `ropewalk.host.linger` says; the queries of a sender that has few callers
             never wait; work runs in the order of its arrival.
-Checked by: tests/runtime/test_gathering.py
+Checked by: tests/runtime/calls/test_gathering.py
 """
 
 import asyncio

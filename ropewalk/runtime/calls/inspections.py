@@ -6,7 +6,7 @@
 
 Promise:    the caller's replica may come and go; an inspection returns the state of some replica, or raises.
 Not given:  freshness; an answer from a leader that has not imported the inspection's module.
-Checked by: tests/runtime/test_without_replicas.py
+Checked by: tests/runtime/calls/test_without_replicas.py
 """
 
 from collections.abc import Awaitable, Callable

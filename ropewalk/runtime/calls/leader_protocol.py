@@ -2,7 +2,7 @@
 
 Nodes of different releases run in one cluster, so the tags of requests and the order of their fields are fixed.
 
-Checked by: tests/runtime/test_remote_partition.py
+Checked by: tests/runtime/calls/test_remote_partition.py
 """
 
 from collections.abc import Sequence

@@ -4,7 +4,7 @@ A refusal costs the leader about as much as a command, and the callers come agai
 each further node would lower the cluster's rate.
 
 Promise:    a call is refused here only shortly after the leader has refused one that was at least as important.
-Checked by: tests/runtime/test_overload_window.py
+Checked by: tests/runtime/calls/test_overload_window.py
 """
 
 from math import inf

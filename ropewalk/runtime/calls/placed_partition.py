@@ -4,7 +4,7 @@
                     └─► RemotePartition    otherwise: the leader answers, or for a stale read any replica
 
 Promise:    a caller can keep the handle; a read or subscription that a departing replica ends goes on at the leader.
-Checked by: tests/runtime/test_placement.py
+Checked by: tests/runtime/cluster/test_placement.py
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence

@@ -6,7 +6,7 @@ Concurrent writes share an RPC for their first attempt. Each keeps its own id, s
 
 Promise:    this returns or raises what the leader's handle does; a lost response is OutcomeUnknown; a refusal counts
             only if it came from the current leader, or is for overload.
-Checked by: tests/runtime/test_remote_partition.py
+Checked by: tests/runtime/calls/test_remote_partition.py
 """
 
 import asyncio

@@ -3,7 +3,7 @@
 A `look` function's queries are known only when it runs. So it runs until it makes a new query, and is then restarted
 with the answers to all its queries so far, taken from one later state. `Queries` needs only one round trip.
 
-Checked by: tests/runtime/test_remote_partition.py, tests/runtime/test_absent_replicas.py
+Checked by: tests/runtime/calls/test_remote_partition.py, tests/runtime/calls/test_absent_replicas.py
 """
 
 from collections.abc import Awaitable, Callable, Sequence

@@ -1,7 +1,7 @@
 """The leader's end of a partition's RPC: it answers the calls of `ropewalk.runtime.calls.remote_partition`.
 
 Promise:    a write that is sent again is not applied again: it gets the first response, or OutcomeUnknown.
-Checked by: tests/runtime/test_remote_partition.py
+Checked by: tests/runtime/calls/test_remote_partition.py
 """
 
 import asyncio

@@ -3,7 +3,7 @@
 Clocks are compared before the node leads anything, every second while it ignores a jump, and otherwise twice a
 minute.
 
-Checked by: tests/runtime/test_guarded_clock.py
+Checked by: tests/runtime/clocks/test_guarded_clock.py
 """
 
 import asyncio

@@ -11,7 +11,7 @@ Promise:    a forward jump of more than `JUMP_S` changes no reading until it has
             `WAIT_MAX_S`, or most nodes have the same time.
 Not given:  that a node without other nodes notices a clock that was wrong at its start; that readings never fall
             (`ropewalk.runtime.clocks.monotonic_clock` adds that).
-Checked by: tests/runtime/test_guarded_clock.py
+Checked by: tests/runtime/clocks/test_guarded_clock.py
 """
 
 from collections.abc import Callable, Sequence

@@ -9,7 +9,7 @@ continues by the monotonic clock, slightly slowed so that the system clock catch
 
 Promise:    until `restart`, a reading is never lower than one before; while time passes, so does this clock's.
 Not given:  that a clock that was set forward is noticed: see `ropewalk.runtime.clocks.guarded_clock`.
-Checked by: tests/runtime/test_monotonic_clock.py
+Checked by: tests/runtime/clocks/test_monotonic_clock.py
 """
 
 from collections.abc import Callable

@@ -22,7 +22,7 @@ detection.
     replica_mover       adding and dropping replicas, so that each partition is on three nodes
     replica_comparison  comparing replicas, and checking logs for damage
 
-Checked by: tests/runtime/test_cluster.py
+Checked by: tests/runtime/cluster/test_cluster.py
 """
 
 from ropewalk.runtime.cluster.balancer import BALANCE_S

@@ -3,7 +3,7 @@
 Another node sends the part's frames as one stream of bytes, in chunks that the reader requests one by one.
 
 Promise:    a part is complete, or reading it raises; neither node buffers more than a frame and a chunk.
-Checked by: tests/runtime/test_backup.py, tests/runtime/test_absent_replicas.py
+Checked by: tests/runtime/backups/test_backup.py, tests/runtime/calls/test_absent_replicas.py
 """
 
 import asyncio

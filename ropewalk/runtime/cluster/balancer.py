@@ -3,7 +3,7 @@
 Only a partition's leader starts a handover, by requesting that another node take over. Code with another schema gets
 a partition only from a node that is drained, or in a deploy that has begun: see `ropewalk.runtime.cluster.rollout`.
 
-Checked by: tests/runtime/test_cluster.py, tests/runtime/test_balancer.py
+Checked by: tests/runtime/cluster/test_cluster.py, tests/runtime/cluster/test_balancer.py
 """
 
 import asyncio

@@ -8,7 +8,7 @@ trips, and callers wait. A pause expires by itself, so no leader waits for a req
 
 Promise:    the returned progress held at one moment: it includes every reply and message received by then, and
             nothing later.
-Checked by: tests/runtime/test_consistent_cut.py
+Checked by: tests/runtime/cluster/test_consistent_cut.py
 """
 
 import asyncio

@@ -7,7 +7,7 @@
 So no region's loss waits for a NATS election. A commit takes two round trips: to the stream's leader, and from there
 to a second copy. This module says whether a log can be placed so, and whether it is. `LogPlacer` places it.
 
-Checked by: tests/runtime/test_fast_failover.py, tests/storage/nats/test_regions.py
+Checked by: tests/runtime/cluster/test_fast_failover.py, tests/storage/nats/test_regions.py
 """
 
 from collections.abc import Collection, Mapping

@@ -5,7 +5,7 @@
     a single node, or each worker      opens its new logs, one at a time
     a node of a cluster                leaves that to its `ReplicaMover`
 
-Checked by: tests/runtime/test_growth.py
+Checked by: tests/runtime/cluster/test_growth.py
 """
 
 import asyncio

@@ -10,7 +10,7 @@ leading server there. With fast failover it moves it away: see `ropewalk.runtime
 
 Promise:    a home outlasts the restart of all nodes, and concurrent changes don't overwrite each other.
 Not given:  data residency: other regions keep their replicas, and lead while the home can't.
-Checked by: tests/runtime/test_home_regions.py, tests/storage/nats/test_regions.py
+Checked by: tests/runtime/cluster/test_home_regions.py, tests/storage/nats/test_regions.py
 """
 
 import asyncio

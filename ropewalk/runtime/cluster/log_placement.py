@@ -7,7 +7,7 @@
 
 The same holds for a leader whose region only stands in for the home.
 
-Checked by: tests/runtime/test_cluster.py, tests/runtime/test_fast_failover.py
+Checked by: tests/runtime/cluster/test_cluster.py, tests/runtime/cluster/test_fast_failover.py
 """
 
 import asyncio

@@ -3,7 +3,7 @@
 Every node that responds is a member. One that doesn't respond stays known until there is proof that it has ended,
 since it may only be busy. An ephemeral instance is forgotten when its lease ends.
 
-Checked by: tests/runtime/test_cluster.py
+Checked by: tests/runtime/cluster/test_cluster.py
 """
 
 import asyncio

@@ -6,7 +6,7 @@
 A pin is a context manager that runs on the other node. It yields a handler for the owner's further requests.
 
 Promise:    a pin ends soon after its owner dies; one that has ended is never taken for held.
-Checked by: tests/runtime/test_absent_replicas.py
+Checked by: tests/runtime/calls/test_absent_replicas.py
 """
 
 import asyncio

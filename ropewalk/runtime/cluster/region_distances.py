@@ -1,6 +1,6 @@
 """The other regions in the order of their distance from this node, by measured round trips.
 
-Checked by: tests/runtime/test_fast_failover.py
+Checked by: tests/runtime/cluster/test_fast_failover.py
 """
 
 import asyncio

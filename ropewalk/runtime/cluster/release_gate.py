@@ -4,7 +4,7 @@ A node refuses to start beside one that is too old or too new. Releases up to 0.
 later. The others then drain such a node, and list it as needing attention.
 
 Not given:  a refusal for a node that doesn't answer during the start. It is found once it answers.
-Checked by: tests/runtime/test_release_gate.py, tests/storage/nats/test_updating.py
+Checked by: tests/runtime/cluster/test_release_gate.py, tests/storage/nats/test_updating.py
 """
 
 import asyncio

@@ -3,7 +3,7 @@
     member/NAME/replicas    a request, and the log whose replica answers it
 
 Promise:    a call returns a replica's answer or raises; a partition that no responding node has is an error.
-Checked by: tests/runtime/test_absent_replicas.py
+Checked by: tests/runtime/calls/test_absent_replicas.py
 """
 
 from collections.abc import Awaitable, Callable, Mapping

@@ -3,7 +3,7 @@
 The asking node picks a position a little ahead. Each node replies with a digest of its state at that position, and
 then reads its log, and the checkpoints that the engine holds, for damage.
 
-Checked by: tests/runtime/test_cluster.py, tests/runtime/test_replicas.py
+Checked by: tests/runtime/cluster/test_cluster.py, tests/runtime/replicas/test_replicas.py
 """
 
 import asyncio

@@ -5,7 +5,7 @@
 `ropewalk.core.placement` and `ropewalk.core.replica_moves` decide. This module does their I/O.
 
 Promise:    while the roster has no more nodes than a partition has replicas, every node has every partition.
-Checked by: tests/runtime/test_placement.py
+Checked by: tests/runtime/cluster/test_placement.py
 """
 
 import asyncio

@@ -2,7 +2,7 @@
 
 Nodes of different releases run in one cluster, so the names and fields of these classes must not change.
 
-Checked by: tests/runtime/test_absent_replicas.py
+Checked by: tests/runtime/calls/test_absent_replicas.py
 """
 
 import asyncio

@@ -6,7 +6,7 @@ timers and deadlines back by the same amount (`core.machine.Rewindable`).
 Promise:    timers and leases keep their remaining time. If a partition that is ahead can't be rewound, or a node
             couldn't read the record, nothing is changed. A retry finishes an interrupted rewind.
 Not given:  that times in a service's own values, in its events or in remembered replies change.
-Checked by: tests/runtime/test_rewind.py
+Checked by: tests/runtime/cluster/test_rewind.py
 """
 
 from collections.abc import Callable, Iterator, Sequence

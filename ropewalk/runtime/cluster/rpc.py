@@ -6,7 +6,7 @@
 
 Nodes of different releases run in one cluster, so these addresses and the fields of the messages must not change.
 
-Checked by: tests/runtime/test_cluster.py, tests/runtime/test_cluster_rpc.py
+Checked by: tests/runtime/cluster/test_cluster.py, tests/runtime/cluster/test_cluster_rpc.py
 """
 
 import asyncio

@@ -8,7 +8,7 @@ until no message or event is received that was not sent. Each clock is corrected
 
 Promise:    the cut is causally closed, and includes all that the leaders had acknowledged before the call.
 Not given:  the order of two writes on different machines that no message links, within one round trip.
-Checked by: tests/runtime/test_steps.py
+Checked by: tests/runtime/backups/test_steps.py
 """
 
 import asyncio

@@ -4,7 +4,7 @@
 machine's speed. They are for small calls on random keys, and are upper bounds: disks and waits are left out.
 Calls arrive at any process and are forwarded, unless the costs are the `routed` ones.
 
-Checked by: tests/runtime/test_scale_out.py
+Checked by: tests/runtime/cluster/test_scale_out.py
 """
 
 from collections.abc import Mapping

@@ -6,7 +6,7 @@ A follower learns how fresh it is only when it is read. So while Stale reads go 
 empty one now and then.
 
 Promise:    a Stale or AtLeast read is answered while any responding replica satisfies its level.
-Checked by: tests/runtime/test_absent_replicas.py
+Checked by: tests/runtime/calls/test_absent_replicas.py
 """
 
 import asyncio

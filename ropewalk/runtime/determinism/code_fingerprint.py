@@ -5,7 +5,7 @@ It is taken from memory, since files may have changed since they were imported. 
 code in the same file don't count.
 
 Not given:  libraries' code, the attributes of arbitrary instances, and modules that are imported inside a function.
-Checked by: tests/runtime/test_code_fingerprint.py
+Checked by: tests/runtime/determinism/test_code_fingerprint.py
 """
 
 import inspect

@@ -15,7 +15,7 @@ and so does one log line. `watch` (`ropewalk.runtime.determinism.purity`) works 
 Promise:    a machine that depends only on what it is given has no difference.
 Not given:  that a machine without a difference is deterministic: two hash seeds may order a small set alike. What a
             test patches in the service's module is unknown to the other process.
-Checked by: tests/runtime/test_determinism_check.py
+Checked by: tests/runtime/determinism/test_determinism_check.py
 """
 
 import atexit

@@ -8,7 +8,7 @@ runs again on a copy, line by line, to find the line that changes it.
 Promise:    an `apply` that calls no clock or generator, outside of `logging`, and changes nothing is called once.
 Not given:  calls that C code makes, as for a `default_factory`, and any call while a profiler runs:
             `ropewalk.runtime.determinism.determinism_check` finds most of those, without the line.
-Checked by: tests/runtime/test_purity.py
+Checked by: tests/runtime/determinism/test_purity.py
 """
 
 import _random

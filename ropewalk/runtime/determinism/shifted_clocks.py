@@ -7,7 +7,7 @@ Log records of that thread are dropped meanwhile: they would have a wrong time, 
 
 Promise:    everything is as before when the block ends.
 Not given:  clocks that C code reads, and references to clock functions outside the given `namespaces`.
-Checked by: tests/runtime/test_purity.py
+Checked by: tests/runtime/determinism/test_purity.py
 """
 
 import ctypes

@@ -1,6 +1,6 @@
 """The notice that a process has used most of its memory, before the kernel ends it.
 
-Checked by: tests/runtime/test_memory_notice.py
+Checked by: tests/runtime/node/test_memory_notice.py
 """
 
 from collections.abc import Iterable, Iterator

@@ -4,7 +4,7 @@
         reply = await node.call(Add("visits", 1))
         value = await node.get("visits", level=AtLeast(reply.token))
 
-Checked by: tests/runtime/test_node.py, tests/http/test_health.py
+Checked by: tests/runtime/node/test_node.py, tests/http/test_health.py
 """
 
 import asyncio

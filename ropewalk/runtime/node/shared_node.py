@@ -24,7 +24,7 @@ Promise:    a call in flight when the leader dies is retried under one request i
             run by older code than its caller's, or by another program's different code. In a cluster, the rules
             of deploys decide that instead.
 Not given:  fencing of a leader that is frozen: calls time out until it goes on, or is killed.
-Checked by: tests/runtime/test_shared_node.py, tests/app/embedding/test_workers.py,
+Checked by: tests/runtime/node/test_shared_node.py, tests/app/embedding/test_workers.py,
             tests/startup/test_shared_postgresql.py
 """
 

@@ -8,7 +8,7 @@ A subject that ends with `/` is a prefix. A waiter is woken only by matching eve
 
 Not given:  that a lagging replica delivers all events of a subject: those no longer in memory when it catches up are
             skipped, even if the service retains them on disk.
-Checked by: tests/runtime/test_events.py
+Checked by: tests/runtime/partition/test_events.py
 """
 
 import asyncio

@@ -7,7 +7,7 @@ A process sends one heartbeat for all its partitions, and none while its loop ke
 with its process. `ropewalk.runtime.partition.election` decides how long a heartbeat delays a takeover.
 
 Not given:  heartbeats during a call into C that holds the GIL. `muted_s` reports such a call afterwards.
-Checked by: tests/runtime/test_busy_leaders.py
+Checked by: tests/runtime/cluster/test_busy_leaders.py
 """
 
 import asyncio

@@ -4,7 +4,7 @@
 
 `ropewalk.runtime.partition.election` decides its role. This module does the I/O for each role.
 
-Checked by: tests/runtime/partition/test_leader.py, tests/runtime/test_replicas.py,
+Checked by: tests/runtime/partition/test_leader.py, tests/runtime/replicas/test_replicas.py,
             ropewalk.testing.simulation.single_partition
 """
 

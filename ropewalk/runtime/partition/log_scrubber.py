@@ -5,7 +5,8 @@ three copies and three nodes reading, a damaged copy escapes notice once in 50,0
 
 Promise:    every finding is real damage, reported with the position of the record or checkpoint.
 Not given:  a check of records that a local snapshot includes: they may already be deleted.
-Checked by: tests/runtime/test_cluster.py, tests/storage/nats/test_damage.py, tests/storage/test_checkpoint_archive.py
+Checked by: tests/runtime/cluster/test_cluster.py, tests/storage/nats/test_damage.py,
+            tests/storage/test_checkpoint_archive.py
 """
 
 import asyncio

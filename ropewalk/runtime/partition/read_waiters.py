@@ -1,6 +1,6 @@
 """The readers that wait until a partition has applied its log up to a position.
 
-Checked by: tests/runtime/test_reads.py
+Checked by: tests/runtime/partition/test_reads.py
 """
 
 import asyncio

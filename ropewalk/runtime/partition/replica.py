@@ -7,7 +7,8 @@ Both use the same replica, so a deposed leader continues from where it was, and 
 
 Promise:    a read is answered from a state that satisfies its level; a record in which a command raised is not
             exposed until the log records that failure, since a fixed program would get another result.
-Checked by: tests/runtime/test_reads.py, test_replicas.py, ropewalk.testing.simulation.single_partition
+Checked by: tests/runtime/partition/test_reads.py, tests/runtime/replicas/test_replicas.py,
+            ropewalk.testing.simulation.single_partition
 """
 
 import asyncio

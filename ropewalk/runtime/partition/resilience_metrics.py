@@ -2,7 +2,7 @@
 
 Watched objects are held by weak reference, so their metrics disappear with them.
 
-Checked by: tests/runtime/test_resilience_metrics.py
+Checked by: tests/runtime/partition/test_resilience_metrics.py
 """
 
 from collections.abc import Iterator

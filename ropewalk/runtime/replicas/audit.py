@@ -7,7 +7,7 @@ nothing else is using. So it also shows whether a backup is complete.
 Promise:    `audit` reports all damage in one partition, and changes nothing. Partitions that are missing entirely are
             reported by `recovery.missing_partitions` and `missing_after_splits`.
 Not given:  anything before the oldest retained record.
-Checked by: tests/runtime/test_audit.py
+Checked by: tests/runtime/replicas/test_audit.py
 """
 
 import sys

@@ -5,7 +5,7 @@ cluster's roster and its nodes' folders show which services have run, and its en
 the last start.
 
 Not given:  noticing a partition from after the last start, unless it has forgotten a message or a checkpoint.
-Checked by: tests/runtime/test_older_partitions.py, test_older_shared_logs.py
+Checked by: tests/runtime/replicas/test_older_partitions.py, test_older_shared_logs.py
 """
 
 import asyncio

@@ -14,7 +14,7 @@ A machine with its own ids divides itself (`core.machine.Growing`), and its keye
 Promise:    every value and timer is in exactly one partition, the one that owns its key; the source is unchanged;
             everything written is read back and compared before this returns.
 Not given:  earlier replies' tokens for the new partitions, or events there: they start without any.
-Checked by: tests/runtime/test_repartition.py, test_splitting_beside.py
+Checked by: tests/runtime/replicas/test_repartition.py, test_splitting_beside.py
 """
 
 import asyncio

@@ -2,7 +2,7 @@
 
 Promise:    no partition of a new service takes a request before all have opened their first term; a replica is never
             added on a log that has been lost.
-Checked by: tests/runtime/test_node.py, tests/runtime/test_placement.py
+Checked by: tests/runtime/node/test_node.py, tests/runtime/cluster/test_placement.py
 """
 
 import asyncio

@@ -8,7 +8,7 @@ Logs and maps only grow, so the sources need no order. A stale view is safe: a p
 left it. `ropewalk.runtime.cluster.growth` opens the new logs.
 
 Promise:    every partition of `partitioning` has a handle in `partitions` while the node serves.
-Checked by: tests/runtime/test_growth.py
+Checked by: tests/runtime/cluster/test_growth.py
 """
 
 import asyncio

@@ -7,7 +7,7 @@
 Each partition of the node belongs to one worker, and the others forward their calls. No stored data names a worker,
 so their number can change between starts. `ropewalk.cli.launch.workers` starts them.
 
-Checked by: tests/runtime/test_workers.py, tests/cli/test_workers.py
+Checked by: tests/runtime/replicas/test_workers.py, tests/cli/test_workers.py
 """
 
 import asyncio

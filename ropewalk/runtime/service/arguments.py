@@ -5,7 +5,7 @@ value of the wrong type would be written, and found only on replay.
 
 Promise:    an argument is converted to the type that the log stores, or the call raises Rejected and names it. A
             string is the same request id as the Idempotency-Key with that value.
-Checked by: tests/runtime/test_wrong_values.py, test_request_ids.py
+Checked by: tests/runtime/service/test_wrong_values.py, test_request_ids.py
 """
 
 import math

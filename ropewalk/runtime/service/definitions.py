@@ -1,6 +1,6 @@
 """Validation of a service's functions and types, so that mistakes are raised at the definition.
 
-Checked by: tests/runtime/test_wrong_values.py
+Checked by: tests/runtime/service/test_wrong_values.py
 """
 
 import inspect

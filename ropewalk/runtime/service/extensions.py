@@ -9,7 +9,7 @@ A feature defines its keys itself, so `Service` needs no field for it. The keys 
 that the node, its server or other features read.
 
 Promise:    a key that is also a field of `Service` has that field's value, whichever of the two was set.
-Checked by: tests/runtime/test_extensions.py
+Checked by: tests/runtime/service/test_extensions.py
 """
 
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence

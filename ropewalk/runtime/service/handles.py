@@ -6,7 +6,7 @@
 
 Code that depends on these, and not on `runtime.node.node`, also works for a partition that another process leads.
 
-Checked by: tests/runtime/test_handles.py
+Checked by: tests/runtime/service/test_handles.py
 """
 
 import asyncio

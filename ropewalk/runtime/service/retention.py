@@ -1,6 +1,6 @@
 """The retention of request ids as operators see it: its settings, and the warning that the size limit shortens it.
 
-Checked by: tests/runtime/test_request_id_retention.py
+Checked by: tests/runtime/service/test_request_id_retention.py
 """
 
 from collections.abc import Iterable

@@ -10,7 +10,7 @@ A query that has the key's field goes only to that key's partition. Any other go
 
 Promise:    each partition answers from a state that satisfies the read level; the token covers all of them.
 Not given:  one moment for all partitions: what moves from one to another meanwhile may be seen twice, or not at all.
-Checked by: tests/runtime/test_scatter_gather.py
+Checked by: tests/runtime/service/test_scatter_gather.py
 """
 
 import asyncio

@@ -4,7 +4,7 @@
 
 The same object is run inside a program, served over HTTP, simulated with faults and measured.
 
-Checked by: tests/runtime/test_node.py
+Checked by: tests/runtime/node/test_node.py
 """
 
 import re

@@ -6,7 +6,7 @@ A service that is created inside a function can't be rebuilt.
 
 Promise:    a script is not run twice.
 Not given:  what a program changes in its modules while it runs.
-Checked by: tests/runtime/test_determinism_check.py
+Checked by: tests/runtime/determinism/test_determinism_check.py
 """
 
 import importlib

@@ -10,7 +10,8 @@ them.
 Promise:    an event is retained for the configured time, and until each reader has passed it, unless the partition's
             events reach their size limit first. Time is taken from the partition's records, so nothing expires while
             the service is idle.
-Checked by: tests/storage/test_event_history.py, tests/runtime/test_events_kept.py, tests/events/test_readers.py
+Checked by: tests/storage/test_event_history.py, tests/runtime/partition/test_events_kept.py,
+            tests/events/test_readers.py
 """
 
 from bisect import bisect_left, bisect_right

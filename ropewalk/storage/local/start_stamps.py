@@ -7,7 +7,7 @@
 Partitions are stamped first, so a crash leaves none behind the total. A partition without a stamp proves nothing: a
 restore, a split or an earlier release has made it.
 
-Checked by: tests/runtime/test_older_partitions.py
+Checked by: tests/runtime/replicas/test_older_partitions.py
 """
 
 from collections.abc import Collection, Mapping

@@ -4,7 +4,7 @@
     AtLeast(token)      includes everything that the token's reply was based on, and its own write (causal)
     Stale(max_age_s)    was current at most `max_age_s` seconds ago
 
-Checked by: tests/runtime/test_reads.py
+Checked by: tests/runtime/partition/test_reads.py
 """
 
 import math

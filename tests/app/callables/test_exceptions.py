@@ -21,7 +21,7 @@ from ropewalk.observability.tracebacks import capture
 from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.cli.running import ROOT
-from tests.runtime.test_monotonic_clock import passed
+from tests.runtime.clocks.test_monotonic_clock import passed
 
 KINDS = ["command", "handler", "job", "migration", "query", "step", "undo", "workflow"]
 

@@ -25,8 +25,8 @@ from ropewalk.http.router import Router
 from ropewalk.storage.local.memory import MemoryEngine
 from tests.access.secured import access_folder, secured
 from tests.app.database.evolution.test_interrupted_steps import OF_COMMAND, billing
+from tests.runtime.replicas.test_replicas import two_nodes
 from tests.runtime.served import Add, counters, with_operations
-from tests.runtime.test_replicas import two_nodes
 
 ADD = {"counter": "a", "amount": 1}
 

@@ -37,7 +37,7 @@ from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests import patient_httpx as httpx
 from tests.app.database.transactions.test_values import shop
 from tests.app.state_machine.spanning_commands.test_queries import LAYOUTS, running
-from tests.runtime.test_replicas import passed
+from tests.runtime.replicas.test_replicas import passed
 from tests.splitting import split
 from tests.waiting import until
 

@@ -26,7 +26,7 @@ from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.app.state_machine.spanning_commands.test_queries import LAYOUTS, running
 from tests.app.state_machine.spanning_commands.test_rerouting import split
-from tests.runtime.test_replicas import passed
+from tests.runtime.replicas.test_replicas import passed
 from tests.waiting import until
 
 ROWS = 1_000

@@ -9,7 +9,7 @@ from ropewalk import App, Refuse
 from ropewalk.app.state_machine import machine
 from ropewalk.errors import NotAccepted
 from ropewalk.testing.virtual_time import run_virtual
-from tests.runtime.test_replicas import passed
+from tests.runtime.replicas.test_replicas import passed
 
 
 @dataclass

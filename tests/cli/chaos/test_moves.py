@@ -7,7 +7,7 @@ import msgspec
 
 from ropewalk.cli.proving.chaos.moves import ReplicaChurn
 from ropewalk.runtime import Placement
-from tests.runtime.test_placement import SERVICE, cluster, virtual
+from tests.runtime.cluster.test_placement import SERVICE, cluster, virtual
 
 
 @virtual

@@ -22,7 +22,7 @@ from ropewalk.testing.virtual_time import run_virtual
 from tests import patient_httpx as httpx
 from tests.cli.running import ROOT
 from tests.requirements import require_namespaces
-from tests.runtime.test_handles import Add
+from tests.runtime.service.test_handles import Add
 
 
 def prove(service: str, *options: str) -> "subprocess.CompletedProcess[str]":
@@ -71,7 +71,7 @@ def too_much(_: Random) -> Add:
 
 
 def test_a_service_that_raises_is_told() -> None:
-    ran = prove("tests.runtime.test_handles:COUNTERS", "--commands", f"{__name__}:too_much")
+    ran = prove("tests.runtime.service.test_handles:COUNTERS", "--commands", f"{__name__}:too_much")
     assert ran.returncode == 1, ran.stdout + ran.stderr
     [breach] = json.loads(ran.stdout)["breaches"]
     assert "no command raises" in breach["claim"]

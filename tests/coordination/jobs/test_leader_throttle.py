@@ -13,7 +13,7 @@ from ropewalk.host.tasks import background_tasks
 from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual
 from tests.coordination.jobs.test_worker import Endless, kind, node_with
-from tests.runtime.test_replicas import passed
+from tests.runtime.replicas.test_replicas import passed
 
 
 async def brief(*_) -> bytes:

@@ -24,8 +24,8 @@ from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.app.callables.jobs.test_queue_splits import split
 from tests.coordination.jobs.test_machine import Queue, S
 from tests.coordination.jobs.test_worker import kind, node_with, run
+from tests.runtime.replicas.test_replicas import passed
 from tests.runtime.served import counters
-from tests.runtime.test_replicas import passed
 from tests.waiting import until
 
 POLL = Poll("ada", ["mail"], 10, 15_000, number=1)

@@ -21,8 +21,8 @@ from ropewalk.runtime.service.service import Service
 from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.storage.local.sqlite import SqliteEngine, open_folder
 from ropewalk.testing.virtual_time import run_virtual
-from tests.runtime.test_node import Add, counters
-from tests.runtime.test_replicas import BOUNDS
+from tests.runtime.node.test_node import Add, counters
+from tests.runtime.replicas.test_replicas import BOUNDS
 
 
 def warnings_of_a_run(service: Service, folder: Path, caplog: pytest.LogCaptureFixture) -> list[str]:

@@ -17,7 +17,7 @@ from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import VirtualLoop, run_virtual
 from ropewalk.testing.workloads.travel_services import PAID, travel
 from tests.coordination.sagas.test_tasks import begin, passed
-from tests.runtime.test_replicas import BOUNDS
+from tests.runtime.replicas.test_replicas import BOUNDS
 
 PATIENT = replace(PAID, steps=[replace(PAID.steps[0], timeout_s=None), *PAID.steps[1:]])
 

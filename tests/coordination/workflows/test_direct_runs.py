@@ -30,7 +30,7 @@ from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.app.callables.jobs.test_queue_splits import split
 from tests.coordination.jobs.test_machine import Queue
 from tests.coordination.workflows.test_dispatch import Runs, S
-from tests.runtime.test_replicas import passed
+from tests.runtime.replicas.test_replicas import passed
 from tests.waiting import until
 
 ADA = Holder("/0", "ada", 1)

@@ -28,8 +28,8 @@ from ropewalk.storage.blobs.files import FileBlobs
 from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual
-from tests.runtime.test_handles import COUNTERS
-from tests.runtime.test_replicas import passed
+from tests.runtime.replicas.test_replicas import passed
+from tests.runtime.service.test_handles import COUNTERS
 from tests.runtime.town import Fill, Pay, town
 
 TOWN, PURSES, KEY = town(3), "abcdef", b"test-only data key".ljust(64)

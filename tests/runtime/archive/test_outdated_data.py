@@ -18,7 +18,7 @@ from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.storage.ports.checkpoint_archive import StorageFull
 from ropewalk.testing.virtual_time import run_virtual
 from tests.runtime.archive.test_archive import TOWN, Bucket, fill, now, purses, restored, scenario
-from tests.runtime.test_replicas import passed
+from tests.runtime.replicas.test_replicas import passed
 
 STEP = (
     b"\x84\xa4head\x96\xa4Head\x01\xa60.11.0\x07\xa4town\x80\xa5cause\xa3new\xa7keep_ns\x08"

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.runtime.archive.test_archive import archived, fill, purses, scenario
-from tests.runtime.test_replicas import passed
+from tests.runtime.replicas.test_replicas import passed
 
 pytestmark = pytest.mark.quick
 

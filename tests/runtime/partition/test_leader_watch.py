@@ -11,8 +11,8 @@ from ropewalk.runtime.partition.leader_watch import LeaderWatch
 from ropewalk.runtime.partition.replica import Replica
 from ropewalk.storage.local.shared_memory import CommonLog, SharedMemory
 from ropewalk.testing.virtual_time import run_virtual
-from tests.runtime.test_handles import COUNTERS
-from tests.runtime.test_replicas import ANY, Counting, Silent, add, passed
+from tests.runtime.replicas.test_replicas import ANY, Counting, Silent, add, passed
+from tests.runtime.service.test_handles import COUNTERS
 
 
 def virtual(test):

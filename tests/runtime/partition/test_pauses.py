@@ -9,8 +9,8 @@ from ropewalk import open_node
 from ropewalk.errors import NotAccepted
 from ropewalk.runtime.node.node import Node
 from ropewalk.storage.local.shared_memory import SharedMemory
-from tests.runtime.test_handles import COUNTERS
-from tests.runtime.test_replicas import add
+from tests.runtime.replicas.test_replicas import add
+from tests.runtime.service.test_handles import COUNTERS
 
 
 def run(body: Callable[[Node, Node], Awaitable[None]]) -> None:

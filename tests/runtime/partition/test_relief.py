@@ -7,7 +7,7 @@ import pytest
 from ropewalk.net.resilience.admission import Priority
 from ropewalk.runtime.partition.relief import CROWD, LeaderRelief
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
-from tests.runtime.test_replicas import passed
+from tests.runtime.replicas.test_replicas import passed
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from ropewalk import open_engine, open_node
 from ropewalk.runtime.service.service import Service
 from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.storage.nats.local_servers import LocalServers
-from tests.runtime.test_backup import (
+from tests.runtime.backups.test_backup import (
     FULL,
     PURSES,
     at_rest,

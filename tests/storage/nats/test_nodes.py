@@ -19,7 +19,7 @@ from tests.waiting import pause_up_to, until
 
 NODES = 3
 KILLS = 6
-SERVICE = "tests.runtime.test_handles:COUNTERS"
+SERVICE = "tests.runtime.service.test_handles:COUNTERS"
 
 _BETWEEN_CALLS_S = 0.05
 """Callers leave the processor to the node that is starting."""

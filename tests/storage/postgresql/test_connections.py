@@ -10,7 +10,7 @@ from ropewalk import open_node
 from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.storage.postgresql.connections import Connections
 from ropewalk.storage.urls import open_engine
-from tests.runtime.test_handles import COUNTERS, Add
+from tests.runtime.service.test_handles import COUNTERS, Add
 from tests.storage.postgresql.conftest import running_pooler
 from tests.waiting import until
 

@@ -12,7 +12,7 @@ from ropewalk.errors import RopewalkError
 from ropewalk.storage.local.identity import read_record, resume_all
 from ropewalk.storage.postgresql import identity
 from ropewalk.storage.postgresql.identity import _Origin, _Origins
-from tests.runtime.test_handles import COUNTERS, Add
+from tests.runtime.service.test_handles import COUNTERS, Add
 from tests.storage.postgresql.conftest import Server, running_server
 from tests.waiting import until
 

@@ -41,8 +41,8 @@ from tests import patient_httpx as httpx
 from tests.access.secured import access_folder
 from tests.cli.running import Running, running
 from tests.relay import relaying
-from tests.runtime.test_backup import check_a_refused_restore_joins_nobody
-from tests.runtime.test_handles import COUNTERS, Add
+from tests.runtime.backups.test_backup import check_a_refused_restore_joins_nobody
+from tests.runtime.service.test_handles import COUNTERS, Add
 from tests.storage.conformance.ports import ENGINE_CHECKS, SHARED_CHECKS, EngineCheck, payloads
 from tests.storage.postgresql.conftest import Server
 from tests.waiting import Wait, until_sync
@@ -521,7 +521,7 @@ def test_nodes_share_a_service_and_go_on_when_the_server_has_crashed(database: S
 def test_a_node_takes_over_from_one_that_was_killed(database: Server, tmp_path: Path) -> None:
     def serving(name: str) -> AbstractContextManager[Running]:
         url = database.url(tmp_path / name).replace("@", ":secret@")
-        return running("serve", "tests.runtime.test_handles:COUNTERS", "--engine", url)
+        return running("serve", "tests.runtime.service.test_handles:COUNTERS", "--engine", url)
 
     def add(url: str, key: str) -> int:
         """Add one, with the same key until it is acknowledged."""

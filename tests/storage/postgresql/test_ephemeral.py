@@ -14,7 +14,7 @@ from ropewalk.runtime.replicas.partition_count import with_partitions
 from ropewalk.storage.urls import open_engine
 from tests import patient_httpx as httpx
 from tests.cli.running import asked, ropewalk, running
-from tests.runtime.test_handles import COUNTERS, Add
+from tests.runtime.service.test_handles import COUNTERS, Add
 from tests.storage.postgresql import shop
 from tests.waiting import until, until_sync
 

@@ -13,7 +13,7 @@ from ropewalk.runtime.replicas.partition_count import with_partitions
 from ropewalk.storage.local.files import FileSnapshots
 from ropewalk.storage.postgresql.instances import mark_kept, move_kept, open_instance
 from ropewalk.storage.urls import open_engine
-from tests.runtime.test_handles import COUNTERS, Add
+from tests.runtime.service.test_handles import COUNTERS, Add
 from tests.storage.postgresql.test_ephemeral import deployment, sell  # noqa: F401
 from tests.waiting import LIMIT_S, until
 

@@ -17,7 +17,7 @@ from ropewalk.storage.local.identity import FolderRegister, resume_all
 from ropewalk.storage.local.sqlite import SqliteEngine
 from ropewalk.systems.commerce.service import commerce_with
 from tests import patient_httpx as httpx
-from tests.runtime.test_backup import back_up
+from tests.runtime.backups.test_backup import back_up
 from tests.systems.commerce.checkout.shops import begin, open_shop, paying
 from tests.waiting import Wait
 

@@ -18,7 +18,7 @@ from ropewalk.storage.local.sqlite import SqliteEngine
 from ropewalk.systems.logistics.repartition import logistics_to_divide
 from ropewalk.systems.logistics.service import logistics_with
 from tests import patient_httpx as httpx
-from tests.runtime.test_backup import back_up
+from tests.runtime.backups.test_backup import back_up
 from tests.waiting import Wait
 
 DEVICES = [f"van-{number}" for number in range(20)]

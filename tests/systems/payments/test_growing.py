@@ -22,8 +22,8 @@ from ropewalk.systems.payments.service import payments_with
 from ropewalk.systems.payments.workloads.activity import check_activity
 from tests import patient_httpx as httpx
 from tests.events.webhooks.receiver import receiving
+from tests.runtime.backups.test_backup import back_up, frames_of
 from tests.runtime.served import client_of, problem
-from tests.runtime.test_backup import back_up, frames_of
 from tests.systems.payments.processing.town import CAPSTAN, HARBOR, MEADOW, batch_of, file_of
 from tests.waiting import until
 

@@ -21,7 +21,7 @@ from tests.cli.running import running
 from tests.cli.test_nodes import leaders, three_nodes
 from tests.console.consoles import JSON
 from tests.coordination.jobs.test_operating import command
-from tests.runtime.test_replicas import passed
+from tests.runtime.replicas.test_replicas import passed
 from tests.waiting import Wait
 
 APP = "tests.app.dispatching:app"

@@ -14,7 +14,7 @@ from ropewalk.errors import Rejected
 from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.app.node.effects.journals import operate
-from tests.runtime.test_replicas import passed
+from tests.runtime.replicas.test_replicas import passed
 
 
 def shop(charges, *, has_order=True, has_other=True, is_declared=True, undo=None):

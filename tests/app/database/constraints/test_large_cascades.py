@@ -19,7 +19,7 @@ from tests.app.database.constraints.forum import delay_timers
 from tests.app.database.constraints.test_deploys import timers
 from tests.app.database.constraints.test_late_timers import layouts, stored
 from tests.app.database.constraints.test_rules import running
-from tests.runtime.test_replicas import passed
+from tests.runtime.replicas.test_replicas import passed
 
 
 @dataclass

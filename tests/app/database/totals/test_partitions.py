@@ -19,7 +19,7 @@ from ropewalk.testing.virtual_time import run_virtual
 from tests.app.database.totals.test_totals import stored_totals
 from tests.app.state_machine.spanning_commands.test_queries import IDS, LAYOUTS, A, B, C, D, network, running  # noqa: F401
 from tests.app.state_machine.splits.test_split import MOMENTS, NOW, small_steps, split_until  # noqa: F401
-from tests.runtime.test_replicas import passed
+from tests.runtime.replicas.test_replicas import passed
 
 SAMPLE = Path(__file__).parents[2] / "stored" / "totals.zlib"
 

@@ -19,9 +19,9 @@ from ropewalk.runtime.service.extensions import LEADER_TASK, extend
 from ropewalk.storage.local.memory import MemoryEngine, MemoryLog
 from ropewalk.testing.virtual_time import virtual_loop
 from ropewalk.testing.workloads.travel_services import Close, Stock, Trip, travel
+from tests.runtime.cluster.test_placement import virtual
+from tests.runtime.replicas.test_replicas import passed
 from tests.runtime.served import counters
-from tests.runtime.test_placement import virtual
-from tests.runtime.test_replicas import passed
 from tests.splitting import begin_split
 
 

@@ -23,7 +23,7 @@ from ropewalk.storage.local.shared_memory import MemoryRpcTransport
 from ropewalk.storage.urls import open_engine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.app.node.optimistic.simulation import SentCall, logged_order, submit
-from tests.runtime.test_replicas import passed
+from tests.runtime.replicas.test_replicas import passed
 
 
 @dataclass

@@ -31,7 +31,7 @@ from ropewalk.storage.local.shared_memory import CommonLog, MemoryRpcTransport, 
 from ropewalk.storage.urls import open_engine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.app.node.optimistic.bank import SHIPPED, app
-from tests.runtime.test_replicas import passed
+from tests.runtime.replicas.test_replicas import passed
 
 ACCOUNTS, WORKERS = 40, 3
 MIX = {

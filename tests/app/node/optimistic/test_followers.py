@@ -32,8 +32,8 @@ from ropewalk.runtime.service.extensions import extend
 from ropewalk.storage.local.shared_memory import MemoryRpcTransport
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.app.node.optimistic.simulation import SentCall, encoded_call, submit
-from tests.runtime.test_placement import Nodes
-from tests.runtime.test_replicas import passed
+from tests.runtime.cluster.test_placement import Nodes
+from tests.runtime.replicas.test_replicas import passed
 from tests.spans import collected
 
 CALLS = 40

@@ -7,7 +7,7 @@ import pytest
 from ropewalk.app.node.serving.abandoned_queries import while_client_stays
 from ropewalk.errors import NotAccepted
 from ropewalk.testing.virtual_time import run_virtual
-from tests.runtime.test_replicas import passed
+from tests.runtime.replicas.test_replicas import passed
 
 
 async def disconnects():

@@ -19,9 +19,9 @@ from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.storage.local.sqlite import open_folder
 from tests import patient_httpx as httpx
 from tests.dead_letters import listed_aside
-from tests.runtime.test_absent_replicas import with_empty_node
-from tests.runtime.test_backup import restored
-from tests.runtime.test_placement import virtual
+from tests.runtime.backups.test_backup import restored
+from tests.runtime.calls.test_absent_replicas import with_empty_node
+from tests.runtime.cluster.test_placement import virtual
 from tests.waiting import until
 
 SAMPLE = Path(__file__).parents[2] / "stored" / "dead-letters.zlib"

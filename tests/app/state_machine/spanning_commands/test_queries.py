@@ -32,7 +32,7 @@ from ropewalk.storage.local.memory import MemoryEngine, MemoryLog
 from ropewalk.storage.local.shared_memory import MemoryRpcTransport, SharedMemory
 from ropewalk.storage.ports.read_levels import ANY_STALENESS, STRONG, AtLeast
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
-from tests.runtime.test_replicas import passed
+from tests.runtime.replicas.test_replicas import passed
 from tests.waiting import until
 
 LAYOUTS = ["process", "workers", "cluster"]

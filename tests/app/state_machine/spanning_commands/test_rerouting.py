@@ -35,7 +35,7 @@ from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests import patient_httpx as httpx
 from tests.http.test_direct_commands import Counted
 from tests.http.test_direct_queries import Server
-from tests.runtime.test_replicas import passed
+from tests.runtime.replicas.test_replicas import passed
 from tests.splitting import split
 
 IDS = range(12)

@@ -16,8 +16,8 @@ from tests.app.node.background.test_attention import Disks, Row
 from tests.app.state_machine.spanning_commands import club
 from tests.app.state_machine.spanning_commands.club import NAMES
 from tests.app.state_machine.spanning_commands.test_copies import advance
+from tests.runtime.cluster.test_placement import virtual
 from tests.runtime.partition.test_leader import seconds_pass
-from tests.runtime.test_placement import virtual
 from tests.splitting import begin_split, split, wait_for_split
 from tests.waiting import until
 

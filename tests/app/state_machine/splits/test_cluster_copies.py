@@ -16,9 +16,9 @@ from ropewalk.storage.transfer.backup_format import positions_of
 from ropewalk.testing.virtual_time import run_virtual
 from tests.app.state_machine.spanning_commands.test_count import app
 from tests.runtime.archive.test_archive import Bucket, audited, restored
-from tests.runtime.test_growth import in_memory, visit_all
-from tests.runtime.test_placement import cluster
-from tests.runtime.test_replicas import passed
+from tests.runtime.cluster.test_growth import in_memory, visit_all
+from tests.runtime.cluster.test_placement import cluster
+from tests.runtime.replicas.test_replicas import passed
 from tests.splitting import begin_split, split, wait_for_split
 
 

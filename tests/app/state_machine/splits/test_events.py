@@ -16,7 +16,7 @@ from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.storage.views.port import View
 from tests import patient_httpx as httpx
 from tests.events.webhooks.receiver import receiving
-from tests.runtime.test_handles import Add
+from tests.runtime.service.test_handles import Add
 from tests.splitting import split
 from tests.waiting import Wait, pause_up_to, until
 

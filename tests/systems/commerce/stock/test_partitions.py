@@ -34,8 +34,8 @@ from ropewalk.systems.commerce.stock.messages import (
 from ropewalk.systems.commerce.stock.service import stock_of
 from ropewalk.systems.commerce.stock.state import Value
 from tests import patient_httpx as httpx
+from tests.runtime.replicas.test_repartition import divided, run
 from tests.runtime.served import client_of, problem
-from tests.runtime.test_repartition import divided, run
 from tests.waiting import until
 
 PARTITIONS = 4

@@ -14,8 +14,8 @@ from ropewalk.storage.local.identity import FolderRegister, resume_all
 from ropewalk.systems.logistics.service import logistics, logistics_with
 from tests import patient_httpx as httpx
 from tests.events.webhooks.receiver import receiving
+from tests.runtime.backups.test_backup import back_up
 from tests.runtime.served import client_of
-from tests.runtime.test_backup import back_up
 from tests.waiting import Wait
 
 pytestmark = pytest.mark.anyio
