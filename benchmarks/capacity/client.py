@@ -1,4 +1,4 @@
-"""Callers of `benchmarks.players` that share one `app.connect`, and count their calls on the slow clock's file.
+"""Callers of `scale_out.players` that share one `app.connect`, and count their calls on the slow clock's file.
 
 python -m benchmarks.capacity.client ROWS CALLERS URL…
 
@@ -9,7 +9,7 @@ import asyncio
 import sys
 from random import randint
 
-from benchmarks import players
+from benchmarks.scale_out import players
 
 
 async def main(rows: int, callers: int, urls: list[str]) -> None:

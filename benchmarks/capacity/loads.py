@@ -1,4 +1,4 @@
-"""The kinds of calls of `benchmarks.players` that capacity is measured with."""
+"""The kinds of calls of `benchmarks.scale_out.players` that capacity is measured with."""
 
 from collections.abc import Callable
 from functools import cache

@@ -1,4 +1,4 @@
-"""`benchmarks.players`, whose replicas also write a checkpoint when the benchmark requests one.
+"""`benchmarks.scale_out.players`, whose replicas also write a checkpoint when the benchmark requests one.
 
 A busy replica writes one about every 20 seconds, which are minutes on the slow clock. A round is shorter, and so gets
 one on request. That counts the cost for each call as usual, and the fixed cost of a checkpoint too often.
@@ -7,7 +7,7 @@ one on request. That counts the cost for each call as usual, and the fixed cost 
 from collections.abc import Callable
 from weakref import WeakKeyDictionary
 
-from benchmarks.players import CLOCK, app
+from benchmarks.scale_out.players import CLOCK, app
 from ropewalk.runtime.partition.checkpoints import Checkpoints
 
 __all__ = ["app"]

@@ -1,4 +1,4 @@
-"""Deployments of `benchmarks.players` on the slow clock: workers, nodes or independent servers, with callers."""
+"""Deployments of `scale_out.players` on the slow clock: workers, nodes or independent servers, with callers."""
 
 import asyncio
 import itertools
@@ -16,7 +16,6 @@ from typing import IO, Literal, NamedTuple, cast
 
 import msgspec
 
-from benchmarks import players
 from benchmarks.capacity.callers import Callers
 from benchmarks.capacity.loads import Load
 from benchmarks.capacity.slow_clock import SlowClock
@@ -25,6 +24,7 @@ from benchmarks.measures import Setting
 from benchmarks.processes import children_of, processor_s
 from benchmarks.rows import postgresql
 from benchmarks.rows.scaling import running_cluster
+from benchmarks.scale_out import players
 from benchmarks.serving import ROOT, Served, served
 from ropewalk.advice.measurement.postgresql import USER
 from ropewalk.runtime.cluster import Member

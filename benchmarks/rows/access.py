@@ -44,7 +44,7 @@ def run(setting: Setting) -> Result:
         for number in range(2 * setting.scale.rounds):
             setting.tell(f"round {number}")
             for name, (server, credential) in servers.items():
-                rates[name].append(server.load("adds.lua", setting.scale.seconds, credential).per_second)
+                rates[name].append(server.load("services/adds.lua", setting.scale.seconds, credential).per_second)
     without, with_key, with_tls = (median(each[1:]) for each in rates.values())
     return Result(
         [

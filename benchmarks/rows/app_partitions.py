@@ -1,4 +1,4 @@
-"""Transfers between 10,000 random customers of `benchmarks.accounts`: within a partition, and across two.
+"""Transfers between 10,000 random customers of `benchmarks.partitions.accounts`: within a partition, and across two.
 
 wrk sends them over 64 connections, with ids, and every write is synced. A failed call ends the row. The sum of all
 balances is checked afterwards. Of the peer with one and with two workers, the faster counts.
@@ -13,10 +13,10 @@ from statistics import median
 
 import psycopg
 
-from benchmarks import accounts
 from benchmarks.debian import program
 from benchmarks.environment import processor_s
 from benchmarks.measures import PROCESSOR, Measure, Result, Setting
+from benchmarks.partitions import accounts
 from benchmarks.rows import postgresql
 from benchmarks.serving import ROOT, Served, served
 from ropewalk.advice.measurement.postgresql import USER, address
@@ -25,7 +25,7 @@ from ropewalk.core.partitioning import partition_of
 
 _BALANCE = 1_000_000
 _CALLS = 50_000
-_PEER = ("uvicorn", "--log-level", "warning", "--no-access-log", "benchmarks.accounts_postgresql:api")
+_PEER = ("uvicorn", "--log-level", "warning", "--no-access-log", "benchmarks.partitions.accounts_postgresql:api")
 _IDS = [f"c{number}" for number in range(10_000)]
 _PARTITIONS = {id_: partition_of(encode_key(id_).hex(), accounts.app.partitions) for id_ in _IDS}
 
@@ -71,7 +71,7 @@ def in_turn(
         before_round()
         for (server, calls), results in zip(loads, rounds, strict=True):
             before_s = processor_s(server.process.pid)
-            done = server.load("wholesale.lua", setting.scale.seconds, {"calls": calls})
+            done = server.load("tpcc/wholesale.lua", setting.scale.seconds, {"calls": calls})
             results.append((done.per_second, (processor_s(server.process.pid) - before_s) / done.requests * 1e6))
     return [(median(rate for rate, _ in each[1:]), median(used for _, used in each[1:])) for each in rounds]
 
@@ -99,7 +99,7 @@ def _ours(setting: Setting) -> Iterator[Served]:
     groups = [[id_ for id_ in _IDS if _PARTITIONS[id_] == number] for number in range(accounts.app.partitions)]
     bodies = [{"neighbour": ids[0], "ids": ids} for ids in groups]
     with served(
-        ["ropewalk", "serve", "benchmarks.accounts:app", "--engine", f"sqlite:{setting.folder / 'app'}"]
+        ["ropewalk", "serve", "benchmarks.partitions.accounts:app", "--engine", f"sqlite:{setting.folder / 'app'}"]
     ) as ours:
         for body in bodies:
             ours.post("/commands/register", {**body, "balance": _BALANCE})
@@ -117,7 +117,7 @@ def _peers(setting: Setting) -> Iterator[list[Served]]:
             folder.mkdir()
             stack.enter_context(postgresql.server(folder, programs, {"max_prepared_transactions": "100"}))
             databases.append(database := stack.enter_context(psycopg.connect(address(folder), autocommit=True)))
-            database.execute((ROOT / "benchmarks" / "credits.sql").read_text())
+            database.execute((ROOT / "benchmarks" / "app_calls/credits.sql").read_text())
             rows = "INSERT INTO customers SELECT id, id, %s FROM unnest(%s::text[]) id"
             database.execute(rows, (_BALANCE, _IDS[number::2]))
         env = {"BENCH_HOSTS": ",".join(map(str, folders)), "BENCH_USER": USER}

@@ -1,4 +1,4 @@
-"""The app of `benchmarks.credits` without a peer: over HTTP, through `app.connect`, and on three nodes.
+"""The app of `benchmarks.app_calls.credits` without a peer: over HTTP, through `app.connect`, and on three nodes.
 
 64 callers send `move` and `hold` in turn, with ids, and every write is synced. Rounds begin after 60,000 commands,
 when the store has begun to flush and write checkpoints. Processor time is the mean of all rounds, with that work.
@@ -16,9 +16,9 @@ from statistics import median
 
 import msgspec
 
-from benchmarks import credits
+from benchmarks.app_calls import credits
+from benchmarks.app_calls.credits_client import CUSTOMERS, commands, send
 from benchmarks.commits import ROOT, baseline_tree
-from benchmarks.credits_client import CUSTOMERS, commands, send
 from benchmarks.environment import processor_s
 from benchmarks.measures import PROCESSOR, Measure, Result, Setting
 from benchmarks.python_calls import calls_per_request
@@ -26,7 +26,7 @@ from benchmarks.rows.http import Done, latencies_of
 from benchmarks.rows.scaling import running_cluster
 from benchmarks.serving import CONNECTIONS, Served, served
 
-_APP = "benchmarks.credits:app"
+_APP = "benchmarks.app_calls.credits:app"
 _WARM_UP_COMMANDS = 60_000
 _LONE_S = 1.0
 
@@ -62,7 +62,7 @@ def run_baseline(setting: Setting) -> Result:
         return _wrk([servers[tree]])(seconds, CONNECTIONS).per_second
 
     def connected(tree: Path) -> float:
-        client = [sys.executable, "-m", "benchmarks.credits_client", servers[tree].url]
+        client = [sys.executable, "-m", "benchmarks.app_calls.credits_client", servers[tree].url]
         return float(subprocess.check_output([*client, str(seconds), str(CONNECTIONS)], cwd=tree))
 
     with ExitStack() as stack, ThreadPoolExecutor() as pool:
@@ -156,7 +156,7 @@ def _wrk(servers: Sequence[Served]) -> _Load:
     def load(seconds: float, callers: int) -> Done:
         def send(number: int) -> Done:
             share = (callers + number) // len(servers)
-            return servers[number].load("credits.lua", seconds, {"customers": CUSTOMERS}, connections=share)
+            return servers[number].load("app_calls/credits.lua", seconds, {"customers": CUSTOMERS}, connections=share)
 
         with ThreadPoolExecutor() as pool:
             parts = list(pool.map(send, range(len(servers))))

@@ -21,12 +21,12 @@ import msgspec
 import numpy as np
 import psycopg
 
-from benchmarks import credits
-from benchmarks.credits_client import commands
+from benchmarks.app_calls import credits
+from benchmarks.app_calls.credits_client import commands
+from benchmarks.app_calls.open_loop import post, send_at_rate
 from benchmarks.debian import program
 from benchmarks.filling import filling
 from benchmarks.measures import FULL, PROCESSOR, Measure, Result, Round, Setting, joined
-from benchmarks.open_loop import post, send_at_rate
 from benchmarks.processes import children_of, processor_s
 from benchmarks.rows import postgresql
 from benchmarks.serving import ROOT, Served, served
@@ -46,7 +46,7 @@ _LARGE, _SMALL, _PAGE = 10_000_000, 10_000, 20
 def run(setting: Setting) -> Result:
     """Measure commands a second, spread over all customers and for one."""
     with _servers(setting, "serve", *_INSIDE, *_PEERS, "orm") as servers:
-        rates_of = partial(_rates, setting, servers, "credits.lua", setting.scale.seconds)
+        rates_of = partial(_rates, setting, servers, "app_calls/credits.lua", setting.scale.seconds)
         spread = rates_of(list(servers))
         hot = rates_of(["serve", *_PEERS], hot=1)
         guarded = rates_of([*_INSIDE, *_PEERS], login=1)
@@ -67,7 +67,7 @@ def run(setting: Setting) -> Result:
 def run_reads(setting: Setting) -> Result:
     """Measure strong queries of one customer by GET: alone, and with one command for every nine."""
     with _servers(setting, "serve", *_INSIDE, *_PEERS) as servers:
-        rates_of = partial(_rates, setting, servers, "credits_reads.lua", setting.scale.seconds * 2 / 3)
+        rates_of = partial(_rates, setting, servers, "app_calls/credits_reads.lua", setting.scale.seconds * 2 / 3)
         reads = rates_of(list(servers))
         guarded = rates_of([*_INSIDE, *_PEERS], login=1)
         mixed = rates_of(["serve", *_PEERS], writes=1)
@@ -117,9 +117,9 @@ def _against(
 def run_inside(setting: Setting, *, workers: int) -> Result:
     """Measure the app inside FastAPI without a peer, as for a comparison with another commit."""
     loads = {
-        "reads through app.router": ("credits_reads.lua", {}),
-        "reads in a route of its own": ("credits_reads.lua", {"path": "/customer"}),
-        "commands through app.router": ("credits.lua", {}),
+        "reads through app.router": ("app_calls/credits_reads.lua", {}),
+        "reads in a route of its own": ("app_calls/credits_reads.lua", {"path": "/customer"}),
+        "commands through app.router": ("app_calls/credits.lua", {}),
     }
     measures = []
     with _inside(setting, workers) as server:
@@ -144,8 +144,8 @@ def run_latency(setting: Setting) -> Result:
         capacities, seconds = {}, min(setting.scale.seconds, FULL.seconds)
         for name, server in servers.items():
             setting.tell(f"warming up {name}")
-            server.load("credits.lua", 1, {"customers": _CUSTOMERS})
-            capacities[name] = server.load("credits.lua", seconds, {"customers": _CUSTOMERS}).per_second
+            server.load("app_calls/credits.lua", 1, {"customers": _CUSTOMERS})
+            capacities[name] = server.load("app_calls/credits.lua", seconds, {"customers": _CUSTOMERS}).per_second
         peer = max("peer", "peers", key=capacities.__getitem__)
         per_second = capacities[peer] / 2
         rounds: dict[str, list[Round]] = {"timed": [], peer: []}
@@ -204,24 +204,30 @@ def _servers(setting: Setting, *names: str) -> Iterator[dict[str, Served]]:
     programs = program("pgbench", package="postgresql-15", folder=postgresql.PROGRAMS).parent
     with postgresql.server(folder / "pg", programs), ExitStack() as stack:
         with psycopg.connect(address(folder / "pg"), autocommit=True) as connection:
-            connection.execute((ROOT / "benchmarks" / "credits.sql").read_text())
+            connection.execute((ROOT / "benchmarks" / "app_calls/credits.sql").read_text())
             rows = "SELECT 'c' || n, 'c' || n || '@example.org', 1e9 FROM generate_series(0, %s) n"
             connection.execute(f"INSERT INTO customers {rows}", (_CUSTOMERS - 1,))
             connection.execute("VACUUM ANALYZE customers")
         database = {"BENCH_HOST": str(folder / "pg"), "BENCH_USER": USER}
         starts = {
             "serve": served(
-                ["ropewalk", "serve", "benchmarks.credits:app", "--engine", f"sqlite:{folder / 'serve'}"]
+                ["ropewalk", "serve", "benchmarks.app_calls.credits:app", "--engine", f"sqlite:{folder / 'serve'}"]
             ),
             "timed": served(
-                ["ropewalk", "serve", "benchmarks.timed_checkpoints:app", "--engine", f"sqlite:{folder / 'timed'}"],
+                [
+                    "ropewalk",
+                    "serve",
+                    "benchmarks.app_calls.timed_checkpoints:app",
+                    "--engine",
+                    f"sqlite:{folder / 'timed'}",
+                ],
                 env={"BENCH_CHECKPOINTS": str(folder / "checkpoints")},
             ),
             "inside": _inside(setting, workers=1),
             "inside twice": _inside(setting, workers=2),
-            "peer": served([*_UVICORN, "benchmarks.credits_postgresql:api"], env=database),
-            "peers": served([*_UVICORN, "benchmarks.credits_postgresql:api", "--workers", 2], env=database),
-            "orm": served([*_UVICORN, "benchmarks.credits_orm:api", "--workers", 2], env=database),
+            "peer": served([*_UVICORN, "benchmarks.app_calls.credits_postgresql:api"], env=database),
+            "peers": served([*_UVICORN, "benchmarks.app_calls.credits_postgresql:api", "--workers", 2], env=database),
+            "orm": served([*_UVICORN, "benchmarks.app_calls.credits_orm:api", "--workers", 2], env=database),
         }
         servers = {name: stack.enter_context(starts[name]) for name in names}
         for name in servers.keys() & {"serve", "timed", *_INSIDE}:
@@ -230,7 +236,7 @@ def _servers(setting: Setting, *names: str) -> Iterator[dict[str, Served]]:
 
 
 def _inside(setting: Setting, workers: int) -> AbstractContextManager[Served]:
-    command = [*_UVICORN, "--factory", "benchmarks.credits:api", "--workers", workers]
+    command = [*_UVICORN, "--factory", "benchmarks.app_calls.credits:api", "--workers", workers]
     return served(command, env={"BENCH_ENGINE": f"sqlite:{setting.folder}/inside-{workers}"})
 
 
@@ -261,7 +267,7 @@ def run_pages(setting: Setting) -> Result:
     for count in counts:
         _fill(setting, count)
     with ExitStack() as stack:
-        serve = ["ropewalk", "serve", "benchmarks.credits:app", "--engine"]
+        serve = ["ropewalk", "serve", "benchmarks.app_calls.credits:app", "--engine"]
         servers = [stack.enter_context(served([*serve, f"sqlite:{setting.folder / str(count)}"])) for count in counts]
         for _ in range(setting.scale.count(2_000)):
             for count, server in zip(counts, servers, strict=True):

@@ -44,10 +44,10 @@ def run_lag(setting: Setting) -> Result:
     """Sample the age of the newest restorable state, at half the rate without an archive."""
     seconds, lags = setting.scale.rounds * setting.scale.seconds, []
     with _credits(setting.folder / "plain", archives=False) as server:
-        full = server.load("credits.lua", seconds, {"customers": _CUSTOMERS}).per_second
+        full = server.load("app_calls/credits.lua", seconds, {"customers": _CUSTOMERS}).per_second
     with _credits(setting.folder / "archived") as server, ThreadPoolExecutor() as pool:
         options = {"customers": _CUSTOMERS, "rate": full / 2}
-        load = pool.submit(server.load, "credits_on_schedule.lua", 3 * seconds, options)
+        load = pool.submit(server.load, "app_calls/credits_on_schedule.lua", 3 * seconds, options)
         while not load.done():
             lags.append(server.get("/health")["archive_lag_s"])
             time.sleep(0.02)
@@ -60,7 +60,7 @@ def run_memory(setting: Setting) -> Result:
     """Compare the peak memory of two restores."""
     small, restores = setting.scale.count(_ROWS), []
     for start, stop in (0, small), (small, 10 * small):
-        with _server(setting.folder, "invoices") as server:
+        with _server(setting.folder, "large_tables.invoices") as server:
             fill_invoices(setting, server, start, stop)
             filled_s = time.monotonic()
             while time.monotonic() - server.get("/health")["archive_lag_s"] < filled_s:
@@ -79,7 +79,7 @@ def _server(folder: Path, app: str, *, archives: bool = True) -> AbstractContext
 
 @contextmanager
 def _credits(folder: Path, *, archives: bool = True) -> Iterator[Served]:
-    with _server(folder, "credits", archives=archives) as server:
+    with _server(folder, "app_calls.credits", archives=archives) as server:
         for first in range(0, _CUSTOMERS, 50):
             server.post("/commands/register", {"first": first, "count": 50})
         yield server
@@ -87,7 +87,7 @@ def _credits(folder: Path, *, archives: bool = True) -> Iterator[Served]:
 
 def _per_processor_s(setting: Setting, server: Served) -> float:
     before_s = processor_s(server.process.pid)
-    done = server.load("credits.lua", setting.scale.seconds, {"customers": _CUSTOMERS})
+    done = server.load("app_calls/credits.lua", setting.scale.seconds, {"customers": _CUSTOMERS})
     time.sleep(_SETTLE_S)
     return done.requests / (processor_s(server.process.pid) - before_s)
 

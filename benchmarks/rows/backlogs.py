@@ -33,7 +33,7 @@ def _sizes_mb(setting: Setting, kind: str, count: int) -> tuple[float, float]:
     """Return the memory of the process that has added the items, and that of the next one."""
     setting.tell(f"{count:,} {kind}")
     folder = setting.folder / "data"
-    command = [sys.executable, "-m", "benchmarks.backlogs", str(folder), kind]
+    command = [sys.executable, "-m", "benchmarks.events.backlogs", str(folder), kind]
     running, started = (int(subprocess.check_output([*command, str(each)])) / 1e6 for each in (count, 0))
     shutil.rmtree(folder)
     return running, started

@@ -1,4 +1,4 @@
-"""Bulk work on the table of `benchmarks.people`: its time beside SQLite and release 0.4.0, and its memory."""
+"""Bulk work on the table of `large_tables.people`: its time beside SQLite and release 0.4.0, and its memory."""
 
 import os
 import shutil
@@ -11,10 +11,10 @@ from typing import Any
 
 import msgspec
 
-from benchmarks import people
 from benchmarks.commits import ROOT, baseline_tree
 from benchmarks.data_copies import clone_folder
 from benchmarks.filling import filling
+from benchmarks.large_tables import people
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.serving import served
 from ropewalk.app.database.store.schema import SCHEMA
@@ -67,7 +67,9 @@ def run_memory(setting: Setting) -> Result:
     rows = _whole_batches(setting, _MANY_ROWS)
     _fill(setting, rows)
     ids = Random(1).sample(range(rows), min(rows, _READ_ROWS))
-    with served(["ropewalk", "serve", "benchmarks.people:app", "--engine", f"sqlite:{setting.folder}"]) as server:
+    with served(
+        ["ropewalk", "serve", "benchmarks.large_tables.people:app", "--engine", f"sqlite:{setting.folder}"]
+    ) as server:
         details = {"MB at the start": server.peak_mb()}
         for first in range(0, len(ids), people.BATCH_ROWS):
             some = ids[first : first + people.BATCH_ROWS]
@@ -85,7 +87,7 @@ def _whole_batches(setting: Setting, rows: int) -> int:
 
 
 def _microseconds(work: str, folder: Path, rows: int, partitions: int = 1, tree: Path = ROOT) -> dict[str, float]:
-    command = [sys.executable, "-m", "benchmarks.people", *map(str, (work, folder, rows, partitions))]
+    command = [sys.executable, "-m", "benchmarks.large_tables.people", *map(str, (work, folder, rows, partitions))]
     return msgspec.json.decode(subprocess.check_output(command, cwd=tree), type=dict[str, float])
 
 

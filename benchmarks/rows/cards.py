@@ -16,8 +16,8 @@ from typing import Any
 
 import msgspec
 
-from benchmarks.cards_client import BIN
 from benchmarks.measures import Measure, Result, Round, Setting, joined
+from benchmarks.payments.cards_client import BIN
 from benchmarks.rows.disk import SMALL
 from benchmarks.rows.postgresql import SINGLE as POSTGRESQL_SINGLE
 from ropewalk.systems.payments.cards.client import CardClient, connected_cards
@@ -159,7 +159,7 @@ def authorise(
     host, _, port = address.rpartition(":")
     seconds = max(1, round(setting.scale.seconds))
     numbers = (port, seconds, connections, in_flight, cards, number)
-    command = [sys.executable, "-m", "benchmarks.cards_client", host, *(str(each) for each in numbers)]
+    command = [sys.executable, "-m", "benchmarks.payments.cards_client", host, *(str(each) for each in numbers)]
     said = subprocess.run(command, capture_output=True, text=True, check=True, cwd=_ROOT, timeout=60)
     done = msgspec.json.decode(said.stdout, type=_Done)
     if done.refused or done.lost:

@@ -18,7 +18,7 @@ from unittest.mock import patch
 
 import msgspec
 
-from benchmarks.checkout_client import SIMULATED
+from benchmarks.commerce.checkout_client import SIMULATED
 from benchmarks.measures import PROCESSOR, Measure, Result, Setting
 from benchmarks.processes import children_of, processor_s, running
 from benchmarks.rows.http import Done, server
@@ -72,7 +72,7 @@ def _shop(setting: Setting, *, workers: int, buyers: int) -> Iterator[Callable[[
     ):
         _send("PUT", f"{shop.url}/shop", json.dumps({"shipping_rates": [_POST]}).encode())
         _send("POST", f"{shop.url}/catalogue", _GOODS)
-        command = [sys.executable, "-m", "benchmarks.payment_worker", shop.url, str(buyers)]
+        command = [sys.executable, "-m", "benchmarks.commerce.payment_worker", shop.url, str(buyers)]
         with running(command, stdout=subprocess.DEVNULL) as worker:
             node_pids = children_of(shop.pid) if workers > 1 else [shop.pid]
             yield partial(_round, setting, shop.url, buyers, [worker.pid, *node_pids])
@@ -97,7 +97,7 @@ def _send(method: str, url: str, body: bytes) -> None:
 def _round(setting: Setting, url: str, buyers: int, pids: Sequence[int], handler: str) -> _Round:
     """Run the buyers once. The first of `pids` is the payment worker, and the others are the node."""
     seconds = max(1, round(setting.scale.seconds))
-    client = [sys.executable, "-m", "benchmarks.checkout_client", url, str(seconds), str(buyers), handler]
+    client = [sys.executable, "-m", "benchmarks.commerce.checkout_client", url, str(seconds), str(buyers), handler]
     before_s = {pid: processor_s(pid) for pid in pids}
     said = subprocess.run(client, capture_output=True, text=True, check=True, cwd=_ROOT)
     done = msgspec.json.decode(said.stdout.splitlines()[-1], type=Done)

@@ -16,8 +16,8 @@ from urllib.parse import urlsplit
 import httpx
 import numpy as np
 
-from benchmarks.batch_client import ACCOUNTS
 from benchmarks.measures import Measure, Result, Setting
+from benchmarks.payments.batch_client import ACCOUNTS
 from benchmarks.rows.cluster_others import ETCD, POSTGRESQL_BATCH, POSTGRESQL_SINGLE
 from benchmarks.rows.http import latencies_of, open_accounts, send_together, send_transfers
 from benchmarks.rows.http_batches import measures, send_batches

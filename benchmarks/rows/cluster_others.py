@@ -27,7 +27,7 @@ POSTGRESQL_SINGLE: Final = "PostgreSQL 15 with a synchronous standby: single tra
 POSTGRESQL_BATCH: Final = "PostgreSQL 15 with a synchronous standby: batches of 8,190 as one set"
 ETCD: Final = "etcd 3.4, three members: single values over HTTP, 256 clients"
 
-_SCRIPT = Path(__file__).parents[1] / "values.lua"
+_SCRIPT = Path(__file__).parents[1] / "payments/values.lua"
 _CLIENTS = 256
 _MEMBERS = 3
 

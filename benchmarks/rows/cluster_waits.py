@@ -1,6 +1,7 @@
 """The costs that commands on followers must not raise, against release 0.10.0, and the waits after a node's fault.
 
-Both releases serve `benchmarks.players` with one partition at once, on the real clock, and are loaded in turn.
+Both releases serve `benchmarks.scale_out.players` with one partition at once, on the real clock, and are loaded in
+turn.
 """
 
 import asyncio
@@ -16,15 +17,15 @@ from typing import NamedTuple
 import uvloop
 from msgspec.structs import replace
 
-from benchmarks import players
 from benchmarks.capacity.callers import Callers
 from benchmarks.capacity.loads import TIMED
 from benchmarks.commits import ROOT, baseline_tree
-from benchmarks.deployments import APP, deploying, deployment_of
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.rows.scaling import Cluster, running_cluster
+from benchmarks.scale_out import players
+from benchmarks.scale_out.deployments import APP, deploying, deployment_of
+from benchmarks.scale_out.timed_calls import Deployment
 from benchmarks.serving import Served
-from benchmarks.timed_calls import Deployment
 
 _RELEASE = "d38e3ce4"
 _KEPT = 0.95

@@ -42,7 +42,9 @@ class _Server(NamedTuple):
 def run(setting: Setting) -> Result:
     """Measure pages with much to show, and the memory of open pages."""
     share_key()
-    with _serving("benchmarks.console_services:TRIPS", "benchmarks.console_services:LOCKS") as server:
+    with _serving(
+        "benchmarks.services.console_services:TRIPS", "benchmarks.services.console_services:LOCKS"
+    ) as server:
         count = setting.scale.count(_ITEMS)
         asyncio.run(_fill(server.url, count))
         setting.tell(f"{count:,} sagas and locks")
@@ -175,7 +177,7 @@ def _resident(pid: int) -> int:
 
 def run_share(setting: Setting) -> Result:
     """Measure a node's share of a core with five changing pages open, less its share with none."""
-    with _serving("benchmarks.console_services:LOCKS") as server:
+    with _serving("benchmarks.services.console_services:LOCKS") as server:
         share = partial(_core_share, server, setting.scale.seconds)
         shares = [
             asyncio.run(share(pages=len(_LIVE_ON_LOCKS))) - asyncio.run(share(pages=0))

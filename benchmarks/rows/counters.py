@@ -12,8 +12,8 @@ from statistics import median
 
 import psycopg
 
-from benchmarks import restate_server
-from benchmarks.counters_postgresql import SCHEMA
+from benchmarks.counters import restate_server
+from benchmarks.counters.counters_postgresql import SCHEMA
 from benchmarks.debian import program
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.rows import postgresql
@@ -21,7 +21,7 @@ from benchmarks.serving import Served, served
 from ropewalk.advice.measurement.postgresql import USER, address
 
 _NAME = "a counter over HTTP with ids, 64 connections"
-_FASTAPI = ("uvicorn", "--log-level", "warning", "--no-access-log", "benchmarks.counters_postgresql:api")
+_FASTAPI = ("uvicorn", "--log-level", "warning", "--no-access-log", "benchmarks.counters.counters_postgresql:api")
 
 
 def run(setting: Setting) -> Result:
@@ -73,4 +73,4 @@ def run(setting: Setting) -> Result:
 
 
 def _rate(server: Served, seconds: float) -> float:
-    return server.load("counters.lua", seconds, {}).per_second
+    return server.load("counters/counters.lua", seconds, {}).per_second

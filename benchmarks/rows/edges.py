@@ -24,7 +24,7 @@ from benchmarks.rows.http import Done
 from ropewalk.host.system import free_ports
 
 _ROOT = Path(__file__).parents[2]
-_SCRIPT = _ROOT / "benchmarks" / "reads.lua"
+_SCRIPT = _ROOT / "benchmarks" / "commerce/reads.lua"
 _VARIANTS = 1_000
 _CONNECTIONS = 64
 

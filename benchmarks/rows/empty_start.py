@@ -1,4 +1,4 @@
-"""The start of an ephemeral instance, which loads all of `benchmarks.orders` from PostgreSQL."""
+"""The start of an ephemeral instance, which loads all of `benchmarks.large_tables.orders` from PostgreSQL."""
 
 import time
 from collections.abc import Iterator
@@ -7,8 +7,8 @@ from statistics import median
 from urllib.parse import quote, urlencode
 
 from benchmarks.debian import program
+from benchmarks.large_tables.people import check
 from benchmarks.measures import Measure, Result, Setting
-from benchmarks.people import check
 from benchmarks.rows import postgresql
 from benchmarks.serving import Served, served
 from ropewalk.advice.measurement.postgresql import USER
@@ -50,6 +50,6 @@ def run(setting: Setting, *, rows: int) -> Result:
 def _started(engine: str) -> Iterator[Served]:
     """Serve the app. Its start ends with the reply to its first command."""
     began_s = time.monotonic()
-    with served(["ropewalk", "serve", "benchmarks.orders:app", "--engine", engine]) as server:
+    with served(["ropewalk", "serve", "benchmarks.large_tables.orders:app", "--engine", engine]) as server:
         server.post("/commands/place", {"start": 0, "stop": 0}, _PATIENT)
         yield server._replace(start_s=time.monotonic() - began_s)

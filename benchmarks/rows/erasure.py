@@ -1,12 +1,12 @@
-"""One command erases a customer of `benchmarks.erasure`, while a caller goes on writing and reading for another."""
+"""One command erases a customer of `large_tables.erasure`, while a caller goes on writing and reading for another."""
 
 import time
 from itertools import count
 
-from benchmarks.erasure import MESSAGES_A_TICKET
+from benchmarks.large_tables.erasure import MESSAGES_A_TICKET
+from benchmarks.large_tables.order_servers import PATIENT
+from benchmarks.large_tables.people import check
 from benchmarks.measures import Measure, Result, Setting
-from benchmarks.order_servers import PATIENT
-from benchmarks.people import check
 from benchmarks.serving import served
 
 _ERASED, _OTHER = 1, 2
@@ -16,7 +16,13 @@ _PAUSE_S = 0.005
 def run(setting: Setting, *, messages: int) -> Result:
     """Measure the longest wait of any call, including the erasing one, until the last row is deleted."""
     tickets = max(1, setting.scale.count(messages) // MESSAGES_A_TICKET)
-    words = ["ropewalk", "serve", "benchmarks.erasure:app", "--engine", f"sqlite:{setting.folder / 'app'}"]
+    words = [
+        "ropewalk",
+        "serve",
+        "benchmarks.large_tables.erasure:app",
+        "--engine",
+        f"sqlite:{setting.folder / 'app'}",
+    ]
     with served(words) as server:
         waits_s: list[float] = []
 

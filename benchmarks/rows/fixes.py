@@ -23,7 +23,7 @@ UPLOAD: Final = 500
 """Fixes in one upload."""
 
 _ROOT: Final = Path(__file__).parents[2]
-_SCRIPT: Final = _ROOT / "benchmarks" / "fixes.lua"
+_SCRIPT: Final = _ROOT / "benchmarks" / "logistics/fixes.lua"
 _CONNECTIONS: Final = 8
 _GEOFENCES: Final = 100
 _ENDLESS: Final = 1_000_000_000

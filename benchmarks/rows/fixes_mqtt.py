@@ -65,7 +65,7 @@ def _round(service: Server, port: int, count: int, first_s: int, setting: Settin
 
 
 def _publish(port: int, count: int, first_s: int) -> None:
-    command = [sys.executable, "-m", "benchmarks.mqtt_client", str(port), str(count), str(first_s)]
+    command = [sys.executable, "-m", "benchmarks.logistics.mqtt_client", str(port), str(count), str(first_s)]
     subprocess.run(command, check=True, cwd=_ROOT)
 
 

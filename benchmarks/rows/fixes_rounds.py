@@ -10,7 +10,15 @@ from typing import Final
 
 import uvloop
 
-from benchmarks.city_rounds import MORNING_MS, REPORT_S, accuracy, city_round, degrees, event_of, fixes_event
+from benchmarks.logistics.city_rounds import (
+    MORNING_MS,
+    REPORT_S,
+    accuracy,
+    city_round,
+    degrees,
+    event_of,
+    fixes_event,
+)
 from benchmarks.measures import Measure, Result, Setting
 from ropewalk import open_engine, open_node
 from ropewalk.events import ReceivedEvent

@@ -76,7 +76,7 @@ def run_notices(setting: Setting) -> Result:
         # A service for each, since the receiver of one round is gone in the next.
         with service(setting.folder / str(number), "logistics") as url:
             add_geofences(url)
-            command = [sys.executable, "-m", "benchmarks.notices_client", url, seconds]
+            command = [sys.executable, "-m", "benchmarks.logistics.notices_client", url, seconds]
             said = subprocess.run(command, capture_output=True, text=True, check=True, cwd=_ROOT)
         rounds.append(msgspec.json.decode(said.stdout.splitlines()[-1], type=Done))
         assert not rounds[-1].failed, said.stdout

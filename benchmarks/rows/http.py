@@ -16,14 +16,14 @@ from typing import NamedTuple
 
 import msgspec
 
-from benchmarks.books import Load, Mix
 from benchmarks.debian import program
 from benchmarks.measures import Measure, Result, Setting
+from benchmarks.payments.books import Load, Mix
 from benchmarks.rows.disk import SMALL
 from benchmarks.rows.postgresql import SINGLE as POSTGRESQL_SINGLE
 
 _ROOT = Path(__file__).parents[2]
-_SCRIPT = _ROOT / "benchmarks" / "transfers.lua"
+_SCRIPT = _ROOT / "benchmarks" / "payments/transfers.lua"
 _ACCOUNTS = 10_000
 _CONNECTIONS = 64
 _AGAIN_S = 0.05
@@ -103,7 +103,14 @@ def send_transfers(url: str, setting: Setting, *, connections: int) -> tuple[str
 
 def send_together(url: str, setting: Setting, *, callers: int) -> list[Done]:
     """Have one Python client send the transfers of so many callers, in rounds behind one that warms up."""
-    client = [sys.executable, "-m", "benchmarks.together_client", url, str(setting.scale.seconds), str(callers)]
+    client = [
+        sys.executable,
+        "-m",
+        "benchmarks.payments.together_client",
+        url,
+        str(setting.scale.seconds),
+        str(callers),
+    ]
     # Transfers have other ids than those of `send_transfers`.
     return [_round(client, setting, 100 + number) for number in range(setting.scale.rounds + 1)][1:]
 
@@ -149,7 +156,7 @@ def _client(url: str, seconds: int, connections: int) -> list[str]:
     try:
         wrk = program("wrk", package="wrk")
     except FileNotFoundError:
-        return [sys.executable, "-m", "benchmarks.http_client", url, str(seconds), str(connections)]
+        return [sys.executable, "-m", "benchmarks.payments.http_client", url, str(seconds), str(connections)]
     return [str(wrk), "-t1", f"-c{connections}", f"-d{seconds}s", "-s", str(_SCRIPT), url]
 
 

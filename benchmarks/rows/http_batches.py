@@ -8,9 +8,9 @@ from statistics import median
 
 import msgspec
 
-from benchmarks.batch_client import BATCH
-from benchmarks.books import TRANSFER_BYTES
 from benchmarks.measures import Measure, Result, Round, Setting, latencies
+from benchmarks.payments.batch_client import BATCH
+from benchmarks.payments.books import TRANSFER_BYTES
 from benchmarks.rows.disk import LARGE
 from benchmarks.rows.http import open_accounts, service
 from benchmarks.rows.postgresql import BATCH as POSTGRESQL_BATCH
@@ -33,7 +33,14 @@ def run(setting: Setting) -> Result:
 def send_batches(urls: Sequence[str], setting: Setting, *, callers: int = CALLERS) -> list[Round]:
     """Send rounds of batches to these nodes."""
     calls = setting.scale.count(_CALLS)
-    command = [sys.executable, "-m", "benchmarks.batch_client", str(callers), str(calls), str(setting.scale.rounds)]
+    command = [
+        sys.executable,
+        "-m",
+        "benchmarks.payments.batch_client",
+        str(callers),
+        str(calls),
+        str(setting.scale.rounds),
+    ]
     said = subprocess.run([*command, *urls], stdout=subprocess.PIPE, check=True, cwd=_ROOT)
     return [msgspec.json.decode(line, type=Round) for line in said.stdout.splitlines()]
 

@@ -14,7 +14,7 @@ from benchmarks.serving import served
 from ropewalk.advice.measurement.postgresql import USER
 
 _ACCOUNTS = 10_000
-_PEER = ("uvicorn", "benchmarks.transfers_postgresql:api", "--log-level", "warning", "--no-access-log")
+_PEER = ("uvicorn", "benchmarks.payments.transfers_postgresql:api", "--log-level", "warning", "--no-access-log")
 
 
 def run(setting: Setting) -> Result:
@@ -35,7 +35,8 @@ def run(setting: Setting) -> Result:
         for number in range(setting.scale.rounds + 1):
             setting.tell(f"round {number}")
             loads = [
-                each.load("transfers.lua", setting.scale.seconds, {"accounts": _ACCOUNTS}) for each in (ours, *peers)
+                each.load("payments/transfers.lua", setting.scale.seconds, {"accounts": _ACCOUNTS})
+                for each in (ours, *peers)
             ]
             rounds.append([each.per_second for each in loads])
     rate, *peer_rates = map(median, zip(*rounds[1:], strict=True))

@@ -54,7 +54,7 @@ def _program(
     setting: Setting, python: Path | str, module: str, url: str, servers: Callable[[], list[int]]
 ) -> Iterator[Cost]:
     tokens = max(_WARM_UP_TOKENS, setting.scale.count(_TOKENS))
-    words = [python, "-m", f"benchmarks.{module}", url]
+    words = [python, "-m", f"benchmarks.workflows.{module}", url]
     with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, cwd=ROOT) as process:
 
         def stream(streams: int, count: int) -> None:

@@ -24,7 +24,7 @@ def run(setting: Setting) -> Result:
     """Measure messages and commands a second, in turn."""
     producer = Producer({"test.mock.num.brokers": 1, "log_level": 0, "enable.idempotence": True})
     [broker] = producer.list_topics("top-ups").brokers.values()
-    command = ["ropewalk", "serve", "benchmarks.top_ups:app", "--engine", f"sqlite:{setting.folder}"]
+    command = ["ropewalk", "serve", "benchmarks.events.top_ups:app", "--engine", f"sqlite:{setting.folder}"]
     count = setting.scale.count(_MESSAGES)
     messages, commands, message_us, command_us = [], [], [], []
     with served(command, env={"BENCH_KAFKA": f"{broker.host}:{broker.port}"}) as server:
@@ -33,7 +33,7 @@ def run(setting: Setting) -> Result:
             began_s = processor_s(server.process.pid)
             messages.append(count / _take_backlog(server, producer, count, number))
             between_s = processor_s(server.process.pid)
-            done = server.load("top_ups.lua", setting.scale.seconds, {"customers": _CUSTOMERS})
+            done = server.load("events/top_ups.lua", setting.scale.seconds, {"customers": _CUSTOMERS})
             commands.append(done.per_second)
             message_us.append((between_s - began_s) / count * 1e6)
             command_us.append((processor_s(server.process.pid) - between_s) / done.requests * 1e6)

@@ -1,4 +1,4 @@
-"""A keyed machine in plain Python: `benchmarks.bank`, its transfers in calls of 1,000, each with a request id.
+"""A keyed machine in plain Python: `services.bank`, its transfers in calls of 1,000, each with a request id.
 
 What is timed is all of it: encoding commands, making them durable, applying them, remembering and decoding replies.
 """
@@ -10,9 +10,9 @@ from statistics import median
 
 import msgspec
 
-from benchmarks.bank import BANK, Open, Transfer
 from benchmarks.driving import drive
 from benchmarks.measures import Measure, Result, Round, Setting, costs
+from benchmarks.services.bank import BANK, Open, Transfer
 from ropewalk import open_engine, open_node
 from ropewalk.core.codec import encode_value
 from ropewalk.core.machine import Request

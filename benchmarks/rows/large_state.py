@@ -17,9 +17,9 @@ from random import Random
 from statistics import median
 from typing import Any
 
-from benchmarks import customers
 from benchmarks.filling import filling
 from benchmarks.measures import Measure, Result, Setting
+from benchmarks.services import customers
 from benchmarks.serving import ROOT, Served, served
 from ropewalk.core import Retention, encode_value
 from ropewalk.net.security.local_key import LOCAL_KEY_HEADER, key_at
@@ -43,7 +43,7 @@ def run(setting: Setting) -> Result:
     ):
         rounds = [
             [
-                each.load("customers.lua", scale.seconds, {"keys": keys})
+                each.load("services/customers.lua", scale.seconds, {"keys": keys})
                 for each, keys in ((big, large), (small, _SMALL))
             ]
             for _ in range(scale.rounds + 1)
@@ -95,7 +95,10 @@ def run_ids(setting: Setting) -> Result:
         _serve(setting.folder / "old", "in_memory", release) as old,
     ):
         rounds = [
-            [each.load("customers.lua", setting.scale.seconds, {"keys": _SMALL, "ids": 1}) for each in (new, old)]
+            [
+                each.load("services/customers.lua", setting.scale.seconds, {"keys": _SMALL, "ids": 1})
+                for each in (new, old)
+            ]
             for _ in range(2 * setting.scale.rounds + 1)
         ]
     rate, old_rate = (median(each.per_second for each in side) for side in zip(*rounds[1:], strict=True))
@@ -123,7 +126,7 @@ def _fill(setting: Setting, count: int) -> float:
 
 
 def _serve(folder: Path, kind: str, checkout: Path = ROOT) -> AbstractContextManager[Served]:
-    arguments = ["ropewalk", "serve", f"benchmarks.customers:{kind}", "--engine", f"sqlite:{folder}"]
+    arguments = ["ropewalk", "serve", f"benchmarks.services.customers:{kind}", "--engine", f"sqlite:{folder}"]
     return served(arguments, cwd=checkout, env={"PYTHONPATH": f"{checkout}:{ROOT}"})
 
 
@@ -131,7 +134,7 @@ def _longest_pause_s(server: Served, keys: int, seconds: float) -> float:
     """Return the longest wait of one more caller, while wrk loads the server."""
     longest_s = 0.0
     with ThreadPoolExecutor(1) as pool:
-        load = pool.submit(server.load, "customers.lua", seconds, {"keys": keys})
+        load = pool.submit(server.load, "services/customers.lua", seconds, {"keys": keys})
         while not load.done():
             began = time.perf_counter()
             server.post("/commands/Add", {"customer": "probe"})

@@ -6,9 +6,9 @@ Four, so that there is always a batch to write while another is applied; two of 
 import asyncio
 from statistics import median
 
-from benchmarks.books import TRANSFER_BYTES, Load, Mix, calls
 from benchmarks.driving import drive
 from benchmarks.measures import Measure, Result, Round, Setting, costs
+from benchmarks.payments.books import TRANSFER_BYTES, Load, Mix, calls
 from benchmarks.rows.disk import LARGE
 from benchmarks.rows.postgresql import BATCH as POSTGRESQL_BATCH
 from ropewalk import open_engine, open_node

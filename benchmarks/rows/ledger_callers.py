@@ -3,9 +3,9 @@
 import asyncio
 from statistics import median
 
-from benchmarks.books import Load, Mix, calls
 from benchmarks.driving import drive
 from benchmarks.measures import Measure, Point, Result, Round, Setting, latencies
+from benchmarks.payments.books import Load, Mix, calls
 from benchmarks.rows.disk import SMALL
 from benchmarks.rows.postgresql import SINGLE as POSTGRESQL_SINGLE
 from ropewalk import open_engine, open_node

@@ -15,10 +15,10 @@ from statistics import median
 
 import numpy as np
 
-from benchmarks.books import Load, Mix, calls
 from benchmarks.driving import drive
 from benchmarks.environment import resident_mb
 from benchmarks.measures import Measure, Result, Round, Setting, joined, latencies
+from benchmarks.payments.books import Load, Mix, calls
 from ropewalk import open_engine, open_node
 from ropewalk.runtime.node.node import Node
 from ropewalk.systems.payments.ledger.commands import Operation, decode_reply, encode

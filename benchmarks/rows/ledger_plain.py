@@ -15,7 +15,7 @@ _CALLS = 12
 def run(setting: Setting) -> Result:
     """Measure transfers a second. The ledger must not have been imported in this process yet."""
     os.environ["NUMBA_DISABLE_JIT"] = "1"
-    from benchmarks.books import Load, Mix
+    from benchmarks.payments.books import Load, Mix
     from benchmarks.rows.ledger_batches import measure_rounds
     from ropewalk.systems.payments.jit import USES_NUMBA
 

@@ -2,9 +2,9 @@
 
 import asyncio
 
-from benchmarks.books import Load, Mix, calls
 from benchmarks.driving import drive
 from benchmarks.measures import Measure, Point, Result, Round, Setting, latencies, median_round
+from benchmarks.payments.books import Load, Mix, calls
 from ropewalk import open_engine, open_node
 from ropewalk.systems.payments.service import payments
 

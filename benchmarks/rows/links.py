@@ -15,7 +15,7 @@ import numpy as np
 import psycopg
 
 from benchmarks.debian import program
-from benchmarks.linked import app, rent
+from benchmarks.events.linked import app, rent
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.rows.postgresql import PROGRAMS, server
 from benchmarks.serving import Served, served
@@ -120,7 +120,7 @@ def _drain(setting: Setting, database: Connection, node: Served) -> Measure:
     if (ran := _wait_for(node, "rentals", before + count) - before) != count:
         raise AssertionError(f"{count} calls were committed, but {ran} ran.")
     rate = count / (time.perf_counter() - began_s)
-    http = node.load("linked.lua", setting.scale.seconds, {"customers": _CUSTOMERS}).per_second
+    http = node.load("events/linked.lua", setting.scale.seconds, {"customers": _CUSTOMERS}).per_second
     details = {"calls_per_s": rate, "commits_per_s": commits, "http_per_s": http}
     name = "link: draining calls, against 16 committing clients or half the HTTP rate"
     return Measure(name, "times", rate / min(commits, http / 2), must=1, details=details)
@@ -159,7 +159,7 @@ def _url(setting: Setting) -> str:
 
 def _node(setting: Setting, **variables: str) -> AbstractContextManager[Served]:
     options = ["--engine", f"sqlite:{setting.folder / 'app'}", "--link", _url(setting)]
-    return served(["ropewalk", "serve", "benchmarks.linked:app", *options], env=variables)
+    return served(["ropewalk", "serve", "benchmarks.events.linked:app", *options], env=variables)
 
 
 def _wait_for(node: Served, query: str, least: int, pause_s: float = 0.05) -> int:

@@ -25,7 +25,7 @@ def run(setting: Setting) -> Result:
     raise_open_files()
     customers = [f"c{_CUSTOMERS + number}" for number in range(_WATCHERS)]
     with ExitStack() as stack:
-        serve = ["ropewalk", "serve", "benchmarks.credits:app", "--engine"]
+        serve = ["ropewalk", "serve", "benchmarks.app_calls.credits:app", "--engine"]
         servers = [stack.enter_context(served([*serve, f"sqlite:{setting.folder / name}"])) for name in "ab"]
         for server in servers:
             for first in range(0, _CUSTOMERS + _WATCHERS, 500):
@@ -41,7 +41,9 @@ def run(setting: Setting) -> Result:
         for number in range(setting.scale.rounds + 1):
             setting.tell(f"round {number}")
             for server, rate in zip(servers, rates, strict=True):
-                rate.append(server.load("credits.lua", setting.scale.seconds, {"customers": _CUSTOMERS}).per_second)
+                rate.append(
+                    server.load("app_calls/credits.lua", setting.scale.seconds, {"customers": _CUSTOMERS}).per_second
+                )
         for each in customers:
             servers[1].post("/commands/hold", {"customer": each, "day": "2027-04-02", "slot": each, "price": "1"})
         for stream in streams:

@@ -59,7 +59,7 @@ def _rounds(service: str, url: str, setting: Setting) -> list[Done]:
     """The rounds behind a first one that warms up."""
     rounds = []
     for number in range(setting.scale.rounds + 1):
-        command = [sys.executable, "-m", "benchmarks.lock_client", service, url]
+        command = [sys.executable, "-m", "benchmarks.services.lock_client", service, url]
         command += [str(setting.scale.seconds), str(_CALLERS)]
         said = subprocess.run(command, stdout=subprocess.PIPE, check=True, cwd=_ROOT)
         rounds.append(msgspec.json.decode(said.stdout, type=Done))

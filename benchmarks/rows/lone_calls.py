@@ -20,8 +20,8 @@ from unittest.mock import patch
 import psycopg
 from psycopg.rows import class_row
 
-from benchmarks import credits
-from benchmarks.credits_client import CUSTOMERS
+from benchmarks.app_calls import credits
+from benchmarks.app_calls.credits_client import CUSTOMERS
 from benchmarks.debian import program
 from benchmarks.measures import PROCESSOR, Measure, Result, Round, Setting, costs
 from benchmarks.rows import postgresql
@@ -41,7 +41,7 @@ _Call = Callable[[str, str], object]
 
 def run(setting: Setting) -> Result:
     """Measure the median latency of each call, in turn. The first round only warms up."""
-    serve = ["ropewalk", "serve", "benchmarks.credits:app", "--engine", f"sqlite:{setting.folder / 'data'}"]
+    serve = ["ropewalk", "serve", "benchmarks.app_calls.credits:app", "--engine", f"sqlite:{setting.folder / 'data'}"]
     with (
         served(serve) as server,
         credits.app.connect(server.url) as connection,
@@ -106,7 +106,7 @@ def _database(folder: Path) -> Iterator[psycopg.Connection[Any]]:
         postgresql.server(folder / "pg", programs, {"listen_addresses": "127.0.0.1", "hba_file": str(hosts)}),
         psycopg.connect(address(folder / "pg"), autocommit=True) as own,
     ):
-        own.execute((ROOT / "benchmarks" / "credits.sql").read_text())
+        own.execute((ROOT / "benchmarks" / "app_calls/credits.sql").read_text())
         rows = "SELECT 'c' || n, 'c' || n || '@example.org', 1e9 FROM generate_series(0, %s) n"
         own.execute(f"INSERT INTO customers {rows}", (CUSTOMERS - 1,))
         own.execute("VACUUM ANALYZE customers")

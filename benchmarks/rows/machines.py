@@ -40,7 +40,7 @@ _CLIENT_PATIENCE_S = 0.5
 
 _CONNECTIONS = 64
 _PAIRS_A_ROUND = 3
-_ADDS = Path(__file__).parents[1] / "adds.lua"
+_ADDS = Path(__file__).parents[1] / "services/adds.lua"
 
 _SERVICE = f"""
 import msgspec

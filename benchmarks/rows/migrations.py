@@ -1,4 +1,4 @@
-"""Four deploys and two reports on a large table under load, in `benchmarks.orders` and in PostgreSQL."""
+"""Four deploys and two reports on a large table under load, in `benchmarks.large_tables.orders` and in PostgreSQL."""
 
 import time
 from collections.abc import Callable, Iterator
@@ -6,10 +6,18 @@ from functools import partial
 from operator import ne
 from statistics import median
 
+from benchmarks.large_tables.order_callers import AppCaller, SqlCaller, calling
+from benchmarks.large_tables.order_servers import (
+    PATIENT,
+    SETTLE_S,
+    fill_app,
+    filled_postgresql,
+    imported,
+    started,
+    wait_for_pass,
+)
+from benchmarks.large_tables.people import check
 from benchmarks.measures import Measure, Result, Setting
-from benchmarks.order_callers import AppCaller, SqlCaller, calling
-from benchmarks.order_servers import PATIENT, SETTLE_S, fill_app, filled_postgresql, imported, started, wait_for_pass
-from benchmarks.people import check
 from benchmarks.serving import Served
 from ropewalk.advice.measurement.postgresql import address
 from ropewalk.app.database.rows.definitions import StoredTable

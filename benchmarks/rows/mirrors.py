@@ -24,13 +24,13 @@ _ROWS_A_COMMAND = 1_000
 def run_lag(setting: Setting) -> Result:
     """Time rows from their acknowledgement until a reader sees them, at half the rate without a mirror."""
     file, seconds = setting.folder / "mirror.db", setting.scale.rounds * setting.scale.seconds
-    with _server(setting, "credits") as server:
+    with _server(setting, "app_calls.credits") as server:
         for first in range(0, _CUSTOMERS, 50):
             server.post("/commands/register", {"first": first, "count": 50})
-        full = server.load("credits.lua", seconds, {"customers": _CUSTOMERS}).per_second
+        full = server.load("app_calls/credits.lua", seconds, {"customers": _CUSTOMERS}).per_second
         with running_mirror(server, file), ThreadPoolExecutor() as pool, closing(sqlite3.connect(file)) as database:
             options = {"customers": _CUSTOMERS, "rate": full / 2}
-            load = pool.submit(server.load, "credits_on_schedule.lua", 3 * seconds, options)
+            load = pool.submit(server.load, "app_calls/credits_on_schedule.lua", 3 * seconds, options)
             numbers, waiting, lags = itertools.count(_CUSTOMERS), dict[int, float](), []
             while waiting or not load.done():
                 if not load.done():
@@ -49,7 +49,7 @@ def run_lag(setting: Setting) -> Result:
 def run_memory(setting: Setting) -> Result:
     """Compare the peak memory of two first copies."""
     small, copies = setting.scale.count(_ROWS), []
-    with _server(setting, "invoices") as server:
+    with _server(setting, "large_tables.invoices") as server:
         for start, stop in (0, small), (small, 10 * small):
             fill_invoices(setting, server, start, stop)
             with running_mirror(server, setting.folder / f"{stop}.db") as mirror:

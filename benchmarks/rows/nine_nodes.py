@@ -7,10 +7,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from benchmarks import players
 from benchmarks.commits import baseline_tree
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.rows.scaling import running_cluster
+from benchmarks.scale_out import players
 from benchmarks.serving import ROOT
 
 _NODES: Final = 9
@@ -39,7 +39,7 @@ async def _settling_s(setting: Setting, tree: Path) -> tuple[float, float]:
     # Nine nodes on a few cores would not reach the usual rate.
     env = {"ROPEWALK_SHARDS_FROM": "1"}
     running = running_cluster(
-        setting, _NODES, "benchmarks.players:app", players.app.name, options, tree=tree, env=env
+        setting, _NODES, "benchmarks.scale_out.players:app", players.app.name, options, tree=tree, env=env
     )
     async with asyncio.timeout(2 * _SETTLED_MAX_S), running as cluster:
         started_s = now_s()

@@ -27,8 +27,8 @@ from benchmarks.commits import baseline_tree
 from benchmarks.debian import program
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.processes import children_of, processor_s
+from benchmarks.scale_out.transfers_app import OPENING_CENTS
 from benchmarks.serving import CONNECTIONS, ROOT, Served, served
-from benchmarks.transfers_app import OPENING_CENTS
 from examples.wholesale import population
 from examples.wholesale.workload import Size, random_call
 
@@ -42,7 +42,7 @@ _Calls = Iterator[tuple[str, object]]
 
 
 class _Load(NamedTuple):
-    """A command of `benchmarks.transfers_app`, the calls of a round, and its limits.
+    """A command of `benchmarks.scale_out.transfers_app`, the calls of a round, and its limits.
 
     If it `is_hot`, all calls have one target.
     """
@@ -169,7 +169,7 @@ def _banks(setting: Setting, counts: list[int], accounts: int, tree: Path = ROOT
             server.post(path, {"first": first, "count": min(_OPENED_AT_ONCE, accounts - first)})
 
     open_accounts = partial(for_all, "/commands/open_accounts")
-    with _servers(setting, "benchmarks.transfers_app:app", counts, open_accounts, tree) as servers:
+    with _servers(setting, "benchmarks.scale_out.transfers_app:app", counts, open_accounts, tree) as servers:
         for server in servers.values():
             for_all("/queries/warm", server)
         yield servers
@@ -203,7 +203,7 @@ def _round(server: Served, calls: Path, lead_in: int, count: int, connections: i
     """Send all `calls`. The clocks start after the `lead_in`, which opens the connections."""
     pids, before = [server.process.pid, *children_of(server.process.pid)], _attempts(server)
     wrk = [program("wrk", package="wrk"), "-t1", f"-c{connections}", "-d300s", "--timeout=60s"]
-    script = ["-s", ROOT / "benchmarks" / "optimistic.lua", server.url, "--", calls, lead_in, next(_ROUNDS)]
+    script = ["-s", ROOT / "benchmarks" / "scale_out/optimistic.lua", server.url, "--", calls, lead_in, next(_ROUNDS)]
     clocks = []
     with subprocess.Popen([*wrk, *map(str, script)], stdout=subprocess.PIPE, text=True) as client:
         lines = []

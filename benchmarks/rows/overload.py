@@ -25,9 +25,9 @@ from statistics import median
 import msgspec
 import numpy as np
 
-from benchmarks.bank import BANK, Open, Transfer
 from benchmarks.driving import drive
 from benchmarks.measures import Measure, Result, Setting
+from benchmarks.services.bank import BANK, Open, Transfer
 from ropewalk import open_engine, open_node
 from ropewalk.core.codec import encode_value
 from ropewalk.core.machine import NO_ID, Request

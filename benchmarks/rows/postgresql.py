@@ -28,7 +28,7 @@ BATCH = "PostgreSQL 15: batches of 8,190 as one set"
 _CLIENTS = 16
 _BATCH = 8_190
 _ACCOUNTS = 10_000
-SCHEMA = Path(__file__).parents[1] / "postgres.sql"
+SCHEMA = Path(__file__).parents[1] / "payments/postgres.sql"
 PROGRAMS = Path("/usr/lib/postgresql/15/bin")
 _SETTINGS = {"shared_buffers": "1GB", "max_wal_size": "8GB"}
 

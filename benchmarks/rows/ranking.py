@@ -1,4 +1,4 @@
-"""The ten best of a tenant's articles in `benchmarks.articles`, against PostgreSQL's `ts_rank` and pgvector.
+"""The ten best of a tenant's articles in `benchmarks.search.articles`, against PostgreSQL's `ts_rank` and pgvector.
 
 Figures are the servers' processor time for one search, in the cheapest round. PostgreSQL has stored `tsvector`s with
 GIN indexes, and no parallel workers. Its `ts_rank` ignores how rare a word is, so only the numbers of hits must be
@@ -21,13 +21,13 @@ from typing import Any, NamedTuple
 import msgspec
 import psycopg
 
-from benchmarks import articles
-from benchmarks.desk import LARGEST_TENANT, VOCABULARY
 from benchmarks.filling import fill_app
+from benchmarks.large_tables.order_callers import AppCaller
 from benchmarks.measures import Measure, Result, Setting
-from benchmarks.order_callers import AppCaller
 from benchmarks.processes import processor_s
 from benchmarks.rows import postgresql
+from benchmarks.search import articles
+from benchmarks.search.desk import LARGEST_TENANT, VOCABULARY
 from benchmarks.serving import Served, served
 from ropewalk.advice.measurement.postgresql import address
 
@@ -90,7 +90,7 @@ def run(setting: Setting, *, rows: int) -> Result:
     rows = setting.scale.count(rows)
     programs = _install(setting.folder / "pgvector")
     fill_app(articles.app, setting.folder / "app", articles.generated(range(rows)), setting.tell)
-    words = ["ropewalk", "serve", "benchmarks.articles:app", "--engine", f"sqlite:{setting.folder / 'app'}"]
+    words = ["ropewalk", "serve", "benchmarks.search.articles:app", "--engine", f"sqlite:{setting.folder / 'app'}"]
     measures, subject = [], f"{rows // 2:,} of {rows:,} articles"
     with served(words) as server, _filled_postgresql(setting, programs, rows) as database:
         cost_ms = partial(_cost_ms, setting.scale.rounds)

@@ -15,8 +15,8 @@ from signal import Signals
 from statistics import median
 from typing import NamedTuple, Self
 
-from benchmarks import accounts
 from benchmarks.measures import Measure, Result, Setting
+from benchmarks.partitions import accounts
 from benchmarks.rows.cards import authorise, issue_cards
 from benchmarks.serving import ROOT, Served
 from ropewalk.app.database.store.keys import encode_key
@@ -51,12 +51,14 @@ def run_app(setting: Setting) -> Result:
     """Measure an app's commands over HTTP."""
 
     def measure(network: Hosts) -> Result:
-        with _cluster(["serve", "benchmarks.credits:app"], network, setting.folder) as nodes:
+        with _cluster(["serve", "benchmarks.app_calls.credits:app"], network, setting.folder) as nodes:
             set_home(nodes[0])
             nodes[0].post("/commands/register", {"first": 0, "count": _CUSTOMERS})
 
             def load(host: int) -> tuple[float, float]:
-                done = nodes[host].load("credits.lua", setting.scale.seconds, {"customers": _CUSTOMERS}, _CALLERS)
+                done = nodes[host].load(
+                    "app_calls/credits.lua", setting.scale.seconds, {"customers": _CUSTOMERS}, _CALLERS
+                )
                 setting.tell(f"{done.p50_us / 1e3:.0f} ms")
                 return done.p50_us / 1e3, done.p99_us / 1e3
 
@@ -104,7 +106,7 @@ def run_spanning(setting: Setting) -> Result:
         random = Random(0)
         pairs = [map(random.choice, random.sample([*groups.values()], 2)) for _ in range(5_000)]
         bodies = [json.dumps({"source": source, "target": target, "amount": "1"}) for source, target in pairs]
-        with _cluster(["serve", "benchmarks.accounts:app"], network, setting.folder) as nodes:
+        with _cluster(["serve", "benchmarks.partitions.accounts:app"], network, setting.folder) as nodes:
             for ids in groups.values():
                 nodes[0].post("/commands/register", {"neighbour": ids[0], "ids": ids, "balance": 1_000_000})
             request = {"path": "/commands/move", "content": "application/json", "expected": "reply"}
@@ -149,7 +151,9 @@ def _with_and_without_home(
 
     def load(host: int, callers: int) -> tuple[float, float]:
         with network.visiting(host):
-            done = nodes[host].load("bodies.lua", max(2, setting.scale.seconds), {**request, "bodies": file}, callers)
+            done = nodes[host].load(
+                "partitions/bodies.lua", max(2, setting.scale.seconds), {**request, "bodies": file}, callers
+            )
         if not done.requests:
             raise AssertionError(f"No {what} ended within a round.")
         setting.tell(f"{done.p50_us / 1e3:.0f} ms")

@@ -1,6 +1,7 @@
 """Calls that an instance forwards to its leader through PostgreSQL, beside calls that it forwards directly.
 
-Each route has two instances of `benchmarks.credits` and its own database. wrk calls the one that doesn't lead.
+Each route has two instances of `benchmarks.app_calls.credits` and its own database. wrk calls the one that doesn't
+lead.
 """
 
 from collections.abc import Iterator, Mapping
@@ -11,14 +12,14 @@ from statistics import median
 import psycopg
 from prometheus_client.parser import text_string_to_metric_families
 
-from benchmarks.credits_client import CUSTOMERS
+from benchmarks.app_calls.credits_client import CUSTOMERS
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.rows.http import Done
 from benchmarks.serving import CONNECTIONS, Served, served
 from ropewalk.advice.measurement.postgresql import USER, address, installed, server
 
 _ROUTES = {"direct": "", "relayed": "&listen=off"}
-_SCRIPTS = {"command": "credits.lua", "query": "credits_reads.lua"}
+_SCRIPTS = {"command": "app_calls/credits.lua", "query": "app_calls/credits_reads.lua"}
 _LONE_S = 1.0
 
 
@@ -52,7 +53,7 @@ def _follower(setting: Setting, sockets: Path, route: str) -> Iterator[Served]:
     with psycopg.connect(address(sockets), autocommit=True) as connection:
         connection.execute(f"CREATE DATABASE {route}")
     url = f"postgresql://{USER}@/{route}?host={sockets}&ephemeral=on{_ROUTES[route]}&folder={setting.folder / route}"
-    serve = ["ropewalk", "serve", "benchmarks.credits:app", "--engine"]
+    serve = ["ropewalk", "serve", "benchmarks.app_calls.credits:app", "--engine"]
     with served([*serve, f"{url}-a"], poll_s=0.1) as leader:
         for first in range(0, CUSTOMERS, 50):
             leader.post("/commands/register", {"first": first, "count": 50})

@@ -30,7 +30,7 @@ def run(setting: Setting) -> Result:
     for partitions in 1, 4:
         folder = setting.folder / str(partitions)
         options = ["--engine", f"sqlite:{folder / 'data'}", "--partitions", str(partitions)]
-        with served(["ropewalk", "serve", "benchmarks.invoices:app", *options], poll_s=0.1) as server:
+        with served(["ropewalk", "serve", "benchmarks.large_tables.invoices:app", *options], poll_s=0.1) as server:
             imported, before = _timed(server, folder, "import", "put", str(file)), _total(server)
             repaired = _timed(server, folder, "repair", "Invoice", "--select", _SELECT, "--reason", "a fee", "--yes")
             if (added := _total(server) - before) != count:

@@ -1,4 +1,4 @@
-"""Reports on `benchmarks.orders`: by `app.sql`, by `ropewalk sql`, and from the totals of an index."""
+"""Reports on `benchmarks.large_tables.orders`: by `app.sql`, by `ropewalk sql`, and from the totals of an index."""
 
 import asyncio
 import itertools
@@ -14,10 +14,17 @@ from statistics import median
 from typing import Any
 
 from benchmarks.driving import drive
+from benchmarks.large_tables.order_callers import AppCaller, SqlCaller, calling
+from benchmarks.large_tables.order_servers import (
+    PATIENT,
+    fill_app,
+    filled_postgresql,
+    imported,
+    started,
+    wait_for_pass,
+)
+from benchmarks.large_tables.people import check
 from benchmarks.measures import Measure, Result, Setting
-from benchmarks.order_callers import AppCaller, SqlCaller, calling
-from benchmarks.order_servers import PATIENT, fill_app, filled_postgresql, imported, started, wait_for_pass
-from benchmarks.people import check
 from benchmarks.serving import ROOT, Served
 from ropewalk.advice.measurement.postgresql import address
 
@@ -104,7 +111,7 @@ def _command_rates(
     """Return the full rate of commands without reports, and while those follow each other without a pause."""
 
     def rate() -> float:
-        return server.load("order_states.lua", setting.scale.seconds, {"rows": rows}).per_second
+        return server.load("large_tables/order_states.lua", setting.scale.seconds, {"rows": rows}).per_second
 
     def repeat() -> None:
         for report in itertools.cycle(reports):

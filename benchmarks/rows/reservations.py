@@ -27,7 +27,7 @@ from ropewalk.systems.commerce.stock.messages import Line, Reserve, State, Suppl
 from ropewalk.systems.commerce.stock.service import stock_of
 
 _ROOT: Final = Path(__file__).parents[2]
-_SCRIPT: Final = _ROOT / "benchmarks" / "reservations.lua"
+_SCRIPT: Final = _ROOT / "benchmarks" / "commerce/reservations.lua"
 _CALLERS: Final = 256
 _CALLS: Final = 60_000
 _CONNECTIONS: Final = 64

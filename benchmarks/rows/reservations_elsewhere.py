@@ -24,7 +24,7 @@ UNITS: Final = "PostgreSQL 15: reservations of one SKU, a row a unit, SKIP LOCKE
 REDIS: Final = "Redis 7: reservations of one SKU, a script, appendfsync always"
 
 _CLIENTS: Final = 64
-_SCHEMA: Final = Path(__file__).parents[1] / "stock.sql"
+_SCHEMA: Final = Path(__file__).parents[1] / "commerce/stock.sql"
 
 _TAKE_FROM_COUNT: Final = """
 WITH taken AS (

@@ -17,10 +17,10 @@ from typing import NamedTuple
 import httpx
 import msgspec
 
-from benchmarks.customers import partitioned
 from benchmarks.measures import Measure, Result, Setting
-from benchmarks.paced_callers import PacedCallers, customer
 from benchmarks.processes import processor_s
+from benchmarks.services.customers import partitioned
+from benchmarks.services.paced_callers import PacedCallers, customer
 from benchmarks.serving import ROOT, Served, served
 from ropewalk.cli.launch.launcher import node_engine, node_name
 from ropewalk.core.partitioning import partition_of
@@ -296,7 +296,7 @@ class Cluster:
 async def running_cluster(
     setting: Setting,
     count: int,
-    target: str = "benchmarks.customers:partitioned",
+    target: str = "benchmarks.services.customers:partitioned",
     service: str = partitioned.name,
     options: Sequence[object] = (),
     *,

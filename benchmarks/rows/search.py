@@ -1,4 +1,4 @@
-"""A page of search results among the open tickets of `benchmarks.desk`, against PostgreSQL's GIN index.
+"""A page of search results among the open tickets of `benchmarks.search.desk`, against PostgreSQL's GIN index.
 
 PostgreSQL has all words of a ticket's messages in one stored `tsvector` on the ticket, which spares it a join. It
 plans each search for its words. Both answer one caller over loopback, and must return the same tickets.
@@ -13,14 +13,14 @@ from typing import Any
 
 import psycopg
 
-from benchmarks import desk
 from benchmarks.debian import program
-from benchmarks.desk import LARGEST_TENANT, PAGE_ROWS, VOCABULARY
 from benchmarks.filling import fill_app
+from benchmarks.large_tables.order_servers import PATIENT
+from benchmarks.large_tables.people import check
 from benchmarks.measures import Measure, Result, Setting
-from benchmarks.order_servers import PATIENT
-from benchmarks.people import check
 from benchmarks.rows import postgresql
+from benchmarks.search import desk
+from benchmarks.search.desk import LARGEST_TENANT, PAGE_ROWS, VOCABULARY
 from benchmarks.serving import served
 from ropewalk.advice.measurement.postgresql import address
 
@@ -51,7 +51,7 @@ def run(setting: Setting, *, tickets: int) -> Result:
     tickets = setting.scale.count(tickets)
     rows = (row for ticket, messages in desk.generated(tickets) for row in (ticket, *messages))
     fill_app(desk.app, setting.folder / "app", rows, setting.tell)
-    words = ["ropewalk", "serve", "benchmarks.desk:app", "--engine", f"sqlite:{setting.folder / 'app'}"]
+    words = ["ropewalk", "serve", "benchmarks.search.desk:app", "--engine", f"sqlite:{setting.folder / 'app'}"]
     measures = []
     with served(words) as server, _filled_postgresql(setting, tickets) as database:
 

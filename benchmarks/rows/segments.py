@@ -23,7 +23,7 @@ from benchmarks.processes import processor_s, running
 from ropewalk.host.system import free_ports
 
 _ROOT = Path(__file__).parents[2]
-_SCRIPT = _ROOT / "benchmarks" / "segments.lua"
+_SCRIPT = _ROOT / "benchmarks" / "media/segments.lua"
 _CONNECTIONS = 64
 _SEGMENT_BYTES = 1_000_000
 _PLAYLIST = "#EXTM3U\n#EXT-X-TARGETDURATION:1\n#EXTINF:0.001,\n0.ts\n#EXT-X-ENDLIST\n"

@@ -91,7 +91,17 @@ class _Server(NamedTuple):
 @contextmanager
 def _sites(setting: Setting) -> Iterator[list[_Server]]:
     """Run three sites."""
-    command = [sys.executable, "-m", "ropewalk", "serve", "benchmarks.notes:NOTES", "--sites", "3", "--port", "0"]
+    command = [
+        sys.executable,
+        "-m",
+        "ropewalk",
+        "serve",
+        "benchmarks.services.notes:NOTES",
+        "--sites",
+        "3",
+        "--port",
+        "0",
+    ]
     command += ["--engine", f"sqlite:{setting.folder / 'sites'}", "--json"]
     with running(command, stdout=subprocess.PIPE) as process:
         started = json.loads(process.stdout.readline() if process.stdout else b"")
@@ -101,7 +111,7 @@ def _sites(setting: Setting) -> Iterator[list[_Server]]:
 @contextmanager
 def _plain(setting: Setting) -> Iterator[_Server]:
     """Run the same service without sites."""
-    command = [sys.executable, "-m", "ropewalk", "serve", "benchmarks.notes:PLAIN", "--port", "0", "--json"]
+    command = [sys.executable, "-m", "ropewalk", "serve", "benchmarks.services.notes:PLAIN", "--port", "0", "--json"]
     with running([*command, "--engine", f"sqlite:{setting.folder / 'plain'}"], stdout=subprocess.PIPE) as process:
         yield _Server(json.loads(process.stdout.readline() if process.stdout else b"")["url"], process.pid)
 

@@ -1,4 +1,4 @@
-"""`ropewalk split --url` makes 8 partitions of 1, while callers use `benchmarks.meters`.
+"""`ropewalk split --url` makes 8 partitions of 1, while callers use `benchmarks.partitions.meters`.
 
 Each caller sends one HTTP request after another, and never retries. Half of them send idempotency keys. Of ten calls,
 one is a query, and one changes two random rows. No two callers share a row, so every reply is predictable.
@@ -18,10 +18,10 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from benchmarks import meters
 from benchmarks.filling import filling
 from benchmarks.http_callers import Connection
 from benchmarks.measures import Measure, Result, Setting
+from benchmarks.partitions import meters
 from benchmarks.rows.scaling import running_cluster
 from benchmarks.serving import Served, served
 from ropewalk.app.database.store.keys import encode_key
@@ -31,7 +31,7 @@ _ROWS = 1_000_000
 _PARTITIONS = 8
 _CALLERS = 8
 _PAGE_ROWS = 1_000
-_APP = "benchmarks.meters:app"
+_APP = "benchmarks.partitions.meters:app"
 
 
 def run(setting: Setting) -> Result:

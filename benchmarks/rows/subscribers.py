@@ -21,9 +21,11 @@ def run_between(setting: Setting) -> Result:
     count, rates = setting.scale.count(_EVENTS_A_ROUND), list[float]()
     serve = ["ropewalk", "serve", "--engine"]
     with (
-        served([*serve, f"sqlite:{setting.folder / 'orders'}", "benchmarks.teams:orders"], poll_s=0.1) as orders,
         served(
-            [*serve, f"sqlite:{setting.folder / 'billing'}", "benchmarks.teams:billing"],
+            [*serve, f"sqlite:{setting.folder / 'orders'}", "benchmarks.events.teams:orders"], poll_s=0.1
+        ) as orders,
+        served(
+            [*serve, f"sqlite:{setting.folder / 'billing'}", "benchmarks.events.teams:billing"],
             env={"BENCH_ORDERS": orders.url},
             poll_s=0.1,
         ) as subscriber,
@@ -52,13 +54,19 @@ def run_backlog(setting: Setting) -> Result:
 
 
 def _catch_up(setting: Setting, count: int) -> tuple[float, float]:
-    source = ["ropewalk", "serve", "--engine", f"sqlite:{setting.folder / str(count)}", "benchmarks.billing:billing"]
+    source = [
+        "ropewalk",
+        "serve",
+        "--engine",
+        f"sqlite:{setting.folder / str(count)}",
+        "benchmarks.events.billing:billing",
+    ]
     with served(source, poll_s=0.1) as server:
         server.post("/events/0/cursor", {"reader": "books", "through": 0})
         for start in range(0, count, _EVENTS_A_COMMAND):
             server.post("/commands/bill", {"start": start, "stop": min(count, start + _EVENTS_A_COMMAND)})
     setting.tell(f"{count:,} events wait")
-    with served([*source, "benchmarks.billing:books"], poll_s=0.1) as server:
+    with served([*source, "benchmarks.events.billing:books"], poll_s=0.1) as server:
         began_s = time.monotonic()
         while server.post("/books/queries/booked", {})["answer"] < count:
             time.sleep(0.25)

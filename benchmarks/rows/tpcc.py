@@ -36,8 +36,8 @@ from ropewalk.advice.measurement.postgresql import USER, address
 from ropewalk.app import Table
 
 _SIZE = Size(warehouses=2)
-_PEER = ("uvicorn", "--log-level", "warning", "--no-access-log", "benchmarks.wholesale_postgresql:api")
-_MODULE = "benchmarks.warmed_wholesale"
+_PEER = ("uvicorn", "--log-level", "warning", "--no-access-log", "benchmarks.tpcc.wholesale_postgresql:api")
+_MODULE = "benchmarks.tpcc.warmed_wholesale"
 _CACHE_MB = "1024"
 _PREWARM = (
     "SELECT pg_prewarm(oid) FROM pg_class WHERE relnamespace = 'public'::regnamespace AND relkind IN ('r', 'i')"
@@ -109,7 +109,9 @@ def run(setting: Setting) -> Result:
         for number, seconds in enumerate([scale.seconds, *[2 * scale.seconds] * scale.rounds]):
             setting.tell(f"round {number}")
             _write_calls(calls, random, size, seconds)
-            rounds.append([server.load("wholesale.lua", seconds, {"calls": calls}).per_second for server in everyone])
+            rounds.append(
+                [server.load("tpcc/wholesale.lua", seconds, {"calls": calls}).per_second for server in everyone]
+            )
         peaks_mb = {name: server.peak_mb() for name, server in servers.items()}
         setting.tell("checking the consistency conditions")
         audit = pool.submit(servers[_OURS].post, "/queries/audit", {})
@@ -200,7 +202,7 @@ def populated_peers(
         settings = {"plan_cache_mode": "force_generic_plan", "jit": "off", "shared_buffers": f"{_CACHE_MB}MB"}
         stack.enter_context(postgresql.server(folder, programs, settings))
         database = stack.enter_context(psycopg.connect(address(folder), autocommit=True))
-        database.execute((ROOT / "benchmarks" / "wholesale.sql").read_text())
+        database.execute((ROOT / "benchmarks" / "tpcc/wholesale.sql").read_text())
         env = {"BENCH_HOST": str(folder), "BENCH_USER": USER}
         commands = [[*_PEER, "--workers", count] for count in workers]
         servers = [stack.enter_context(served(command, env=env)) for command in commands]

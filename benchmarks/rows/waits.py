@@ -1,7 +1,7 @@
 """The waits that batching must not lengthen, against release 0.5.0: a lone call, a failover, and a refusal.
 
-Both releases serve `benchmarks.players` at once, and are loaded in turn. Each gets the Python client of its own
-release. A router is compared with as many workers without one.
+Both releases serve `benchmarks.scale_out.players` at once, and are loaded in turn. Each gets the Python client of its
+own release. A router is compared with as many workers without one.
 """
 
 import asyncio
@@ -18,13 +18,13 @@ from uuid import uuid4
 
 import msgspec
 
-from benchmarks import players
 from benchmarks.commits import ROOT, baseline_tree
-from benchmarks.deployments import APP, deploying, deployment_of
 from benchmarks.http_callers import Connection
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.rows.scaling import running_cluster
-from benchmarks.timed_calls import Deployment
+from benchmarks.scale_out import players
+from benchmarks.scale_out.deployments import APP, deploying, deployment_of
+from benchmarks.scale_out.timed_calls import Deployment
 
 _RELEASE = "efd6c58d"
 _ROWS = 1_000

@@ -72,7 +72,7 @@ def run(setting: Setting) -> Result:
 @contextmanager
 def _receiver(secret: str) -> Iterator[str]:
     """A receiver in a process of its own; yields its URL."""
-    command = [sys.executable, "-m", "benchmarks.webhook_receiver", secret]
+    command = [sys.executable, "-m", "benchmarks.events.webhook_receiver", secret]
     with subprocess.Popen(command, stdout=subprocess.PIPE, cwd=_ROOT, text=True) as receiver:
         try:
             yield (receiver.stdout.readline() if receiver.stdout else "").strip()

@@ -33,7 +33,7 @@ def run(setting: Setting) -> Result:
             setting.tell(f"round {number}")
             for count, server in servers.items():
                 before_s = _processor_s(server)
-                done = server.load("adds.lua", setting.scale.seconds, {})
+                done = server.load("services/adds.lua", setting.scale.seconds, {})
                 rates[count].append(done.per_second)
                 costs_us[count].append((_processor_s(server) - before_s) / done.requests * 1e6)
     one, two = (median(each[1:]) for each in rates.values())

@@ -19,8 +19,6 @@ from pathlib import Path
 from statistics import median
 from typing import Any, Final, NamedTuple
 
-from benchmarks import short_workflows
-from benchmarks.bank import BANK
 from benchmarks.data_copies import clone_folder
 from benchmarks.debian import program
 from benchmarks.environment import resident_mb
@@ -28,15 +26,17 @@ from benchmarks.jobs.producers import in_tasks
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.peers import DBOS, install
 from benchmarks.rows.postgresql import PROGRAMS, server
+from benchmarks.services.bank import BANK
 from benchmarks.serving import ROOT, served
-from benchmarks.waiting_runs import number, wait
+from benchmarks.workflows import short_workflows
+from benchmarks.workflows.waiting_runs import number, wait
 from ropewalk import Flow, open_engine, open_node, with_workflows
 from ropewalk.advice.measurement.postgresql import USER
 from ropewalk.coordination.workflows.client import start, wait_workflow
 from ropewalk.errors import NotAccepted
 from ropewalk.runtime.node.node import Node
 
-_CLIENT: Final = Path(__file__).parents[1] / "dbos_client.py"
+_CLIENT: Final = Path(__file__).parents[1] / "workflows/dbos_client.py"
 _WAITING: Final = 5_000
 _WAITING_MAX_KIB: Final = 20
 _DEADLINE_S: Final = 120.0
@@ -218,7 +218,13 @@ def run_start(setting: Setting) -> Result:
     counts = setting.scale.count(_WAITING_AT_START), 1
     for runs in counts:
         setting.tell(f"starting {runs:,} runs")
-        command = [sys.executable, "-m", "benchmarks.waiting_runs", str(setting.folder / str(runs)), str(runs)]
+        command = [
+            sys.executable,
+            "-m",
+            "benchmarks.workflows.waiting_runs",
+            str(setting.folder / str(runs)),
+            str(runs),
+        ]
         if subprocess.run(command, check=False, cwd=ROOT).returncode != -signal.SIGKILL:
             raise RuntimeError("The runs could not be started.")
     took_s: dict[int, list[float]] = {runs: [] for runs in counts}
@@ -235,7 +241,9 @@ def run_start(setting: Setting) -> Result:
 def _start_s(folder: Path) -> float:
     os.sync()
     began = time.perf_counter()
-    with served(["ropewalk", "serve", "benchmarks.waiting_runs:SERVICE", "--engine", f"sqlite:{folder}"]) as node:
+    with served(
+        ["ropewalk", "serve", "benchmarks.workflows.waiting_runs:SERVICE", "--engine", f"sqlite:{folder}"]
+    ) as node:
         node.post("/workflows/r0/answer", {"name": "answer", "value": 1})
         while node.get("/workflows/r0")["summary"]["state"] != "completed":
             time.sleep(0.005)

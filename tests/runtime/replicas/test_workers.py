@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack
 import pytest
 from msgspec.structs import replace
 
-from benchmarks import players
+from benchmarks.scale_out import players
 from ropewalk.net.resilience.outcomes import Unreachable
 from ropewalk.net.unix_rpc import open_unix_mesh
 from ropewalk.runtime.calls.remote_partition import RemotePartition

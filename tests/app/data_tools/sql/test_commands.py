@@ -44,7 +44,9 @@ def test_a_choice_between_sums_of_different_scales_keeps_its_name(billing):
 
 def test_sql_joins_the_tables_of_several_apps(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
-    with running("serve", "benchmarks.credits:app", "benchmarks.accounts:app", "--engine", "memory:") as server:
+    with running(
+        "serve", "benchmarks.app_calls.credits:app", "benchmarks.partitions.accounts:app", "--engine", "memory:"
+    ) as server:
         url = server.url.removesuffix("/credits")
         httpx.post(f"{url}/credits/commands/register", json={"first": 0, "count": 3})
         httpx.post(f"{url}/accounts/commands/register", json={"neighbour": "c1", "ids": ["c2", "x"], "balance": 1})

@@ -54,7 +54,9 @@ def test_a_failed_run_is_reported_until_one_succeeds(billing, target):
 
 def test_a_mirror_reports_through_the_url_of_a_node_with_several_apps(file):
     file("CREATE TABLE Customer (mine)")
-    with running("serve", "benchmarks.credits:app", "benchmarks.accounts:app", "--engine", "memory:") as server:
+    with running(
+        "serve", "benchmarks.app_calls.credits:app", "benchmarks.partitions.accounts:app", "--engine", "memory:"
+    ) as server:
         httpx.post(f"{server.url}/commands/register", json={"first": 0, "count": 1})
         run("mirror", "--once", "--to", file.url, "--app", "credits", "--url", server.url.removesuffix("/credits"))
         assert "The mirror of credits" in httpx.get(f"{server.url}/health").text

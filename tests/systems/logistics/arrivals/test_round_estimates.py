@@ -2,7 +2,7 @@
 
 import pytest
 
-from benchmarks.city_rounds import accuracy
+from benchmarks.logistics.city_rounds import accuracy
 
 
 @pytest.mark.parametrize(("rounds", "stops"), [(60, 10), (15, 60)])

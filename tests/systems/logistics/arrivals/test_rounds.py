@@ -10,7 +10,7 @@ from msgspec import UNSET
 from msgspec.msgpack import encode
 from msgspec.structs import replace
 
-from benchmarks.city_rounds import MORNING_MS, ArrivalsState, degrees, event_of, fixes_event
+from benchmarks.logistics.city_rounds import MORNING_MS, ArrivalsState, degrees, event_of, fixes_event
 from ropewalk.systems.logistics.arrivals.machine import answer
 from ropewalk.systems.logistics.arrivals.messages import ARRIVAL, ETA, GetArrival, GetRound, ListOpen, WithdrawArrival
 from ropewalk.systems.logistics.arrivals.oracle import Oracle

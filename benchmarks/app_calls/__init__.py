@@ -1,0 +1,1 @@
+"""The app with credits, its peers on PostgreSQL, and their clients."""

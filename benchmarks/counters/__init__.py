@@ -1,0 +1,1 @@
+"""The peers of a counter: PostgreSQL and Restate."""

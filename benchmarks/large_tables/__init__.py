@@ -1,0 +1,1 @@
+"""Apps with many rows, for bulk work, reports, repairs and migrations."""

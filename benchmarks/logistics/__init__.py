@@ -1,0 +1,1 @@
+"""Vehicles and phones that send fixes, and generated delivery rounds."""

@@ -1,0 +1,1 @@
+"""Apps on several partitions and regions, and their peer."""

@@ -1,0 +1,1 @@
+"""The clients of the ledger, of cards and of ACH, and the ledger's peers."""

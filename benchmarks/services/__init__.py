@@ -1,0 +1,1 @@
+"""Keyed services, sites and locks, and their callers."""

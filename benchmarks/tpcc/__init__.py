@@ -1,0 +1,1 @@
+"""The example of a wholesaler, and its peer."""

@@ -1,0 +1,1 @@
+"""Workflows and streams, on Ropewalk and on DBOS."""
