@@ -268,7 +268,8 @@ async def _jobs(owner: str, engine: Engine, time_ns: int, *, pauses: bool) -> li
         if pauses:
             # A queue that was just split off may still be on its way to its partition.
             mail = await _undelivered(service, engine, number) if number else []
-            commands = [PauseQueue(each.name) for each in queues]
+            # A shard has no pause of its own. Its mail ends with partition 0's announcement that no queue is local.
+            commands = [] if machine.is_shard else [PauseQueue(each.name) for each in queues]
             await _write(service, await engine.open(service.name, number), commands, number=number, mail=mail)
     return [PendingJobs(owner, q.name, q.running, q.waiting, q.delayed) for q in merged_queues(active, shards)]
 
@@ -332,11 +333,12 @@ async def _write(
     service: Service, storage: Storage, commands: Sequence[object], *, number: int = 0, mail: Sequence[Delivery] = ()
 ) -> None:
     """Append commands to a log, after some mail. Its time stands still, and its messages stay in the outbox."""
-    if commands:
+    if commands or mail:
         identity = Identity(service.name, number, new_writer())
         async with lead(
             service.machine(storage.shelf, identity.place), storage, identity, now_ns=lambda: 0
         ) as leader:
             for delivery in mail:
                 await leader.deliver(delivery)
-            await leader.submit([Request(NO_ID, encode_message(each)) for each in commands])
+            if commands:
+                await leader.submit([Request(NO_ID, encode_message(each)) for each in commands])

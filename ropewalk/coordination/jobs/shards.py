@@ -327,8 +327,7 @@ class ShardTransitions(SplitTransitions):
         for settings in announcement.local:
             self._queue(settings.name).settings = settings
         for name in [*catalog.queues]:
-            # A restore pauses each partition, and only partition 0 is resumed.
-            self._queue(name).is_paused = False
+            self._queue(name)
 
     def _return_waiting(self) -> None:
         sharding, shard = self._sharding, self._place.partition

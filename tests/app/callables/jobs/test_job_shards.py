@@ -12,8 +12,11 @@ import pytest
 from ropewalk import App, Refuse, open_engine, open_node, this_step
 from ropewalk.app.node.local_backend import EmbeddedBackend
 from ropewalk.app.node.preflight.cluster import AppDeployRules
+from ropewalk.cli.data import restored_work
 from ropewalk.coordination.jobs import client, messages
+from ropewalk.coordination.jobs.service import queue_service
 from ropewalk.coordination.jobs.worker import CONCURRENCY, Worker
+from ropewalk.core.machine import Batch, Received
 from ropewalk.core.mailbox import Retention
 from ropewalk.core.pausable import run_to_end
 from ropewalk.errors import OutcomeUnknown, Rejected
@@ -272,3 +275,32 @@ def test_a_backup_restores_the_jobs_of_shards_paused_and_a_deploy_is_checked_aga
             assert await m.send.run_with_id(id_).result(timeout_s=60) == 7
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("in_transit", ["its opening", "its first queue", "a resumption"])
+def test_a_paused_restore_lets_no_late_announcement_start_a_shards_jobs(in_transit):
+    changes = [messages.AddShards(1), messages.PauseQueue("send"), messages.PauseQueue("send", is_paused=False)]
+    delivered, undelivered = {
+        "its opening": ([], changes[:1]),
+        "its first queue": ([changes[1], changes[0]], changes[2:]),
+        "a resumption": (changes[:2], changes[2:]),
+    }[in_transit]
+
+    async def main():
+        engine, service = open_engine("memory:"), queue_service("mailer")
+        async with open_node(mailer(None).app.service(), engine, clock_ns=virtual_loop().now_ns, check=False) as node:
+            for change in delivered:
+                await asyncio.sleep(1)
+                await client.submit(node, change)
+            await asyncio.sleep(1)
+        await restored_work._write(service, await engine.open(service.name, 0), undelivered)
+        await restored_work._jobs("mailer", engine, virtual_loop().now_ns(), pauses=True)
+        shard = await restored_work._recovered(service, await engine.open(service.name, 1), 1)
+        mail = await restored_work._undelivered(service, engine, 1)
+        assert "send" not in shard.machine.local_queues
+        for delivery in mail[shard.mailbox.taken_in(mail[0].sender) - mail[0].first + 1 :]:
+            letters = [Received(delivery.sender, each.command) for each in delivery.letters]
+            shard.machine.apply(Batch(shard.applied.position, shard.time_ns, (), letters, shard.machine.version))
+            assert "send" not in shard.machine.local_queues
+
+    run_virtual(main())
