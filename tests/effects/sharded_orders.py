@@ -67,7 +67,7 @@ def shop(post, announced):
         await flow.do(deliver, id)
         await flow.do(close, id)
 
-    @app.command(unique_key=True)
+    @app.command
     def place(id: str) -> str:
         orders.put(Order(id, run := fulfil.enqueue(id)))
         return run

@@ -14,7 +14,7 @@ Checked by: tests/coordination/workflows/test_direct_runs.py
 """
 
 from collections.abc import Mapping
-from typing import cast
+from typing import Final, cast
 
 from msgspec.structs import replace
 
@@ -27,6 +27,9 @@ from ropewalk.coordination.workflows.state import DIRECT, Holder, Listing, Queue
 from ropewalk.core.effects import Send
 from ropewalk.core.keyed import Applied
 from ropewalk.core.keyed_state.state import keys_after
+
+NO_HOLDER: Final = Holder("", "", 0)
+"""The holder of a run that one of the `shards` has offered to its leader."""
 
 
 def granted(started: Applied[Value], id_: str, holder: Holder) -> Applied[Value]:
@@ -46,7 +49,9 @@ def reclaim(state: Mapping[str, Value], command: Reclaim, settings: WorkflowSett
     run = state.get(command.id)
     if not isinstance(run, QueuedRun) or run.holder != command.holder:
         return Applied(0)
-    job = dispatch.activation_job(command.id, run, settings, run.began_ns).with_options(is_resumed=True)
+    job = dispatch.activation_job(command.id, run, settings, run.began_ns)
+    if command.may_have_begun:
+        job = job.with_options(is_resumed=True)
     writes = {command.id: replace(run, holder=None), direct_key(command.id): None}
     return Applied(1, writes, [Send("", job, at=settings.queue)])
 
@@ -55,4 +60,5 @@ def listed(state: Mapping[str, Value]) -> list[Reclaim]:
     """Return the command that reclaims each of some direct runs."""
     keys = keys_after(state, DIRECT, limit=RUNS_PAGE_MAX)
     ids = [key.removeprefix(DIRECT) for key in keys if key.startswith(DIRECT)]
-    return [Reclaim(id_, cast(Holder, cast(QueuedRun, state[id_]).holder)) for id_ in ids]
+    holders = {id_: cast(Holder, cast(QueuedRun, state[id_]).holder) for id_ in ids}
+    return [Reclaim(id_, holder, may_have_begun=holder != NO_HOLDER) for id_, holder in holders.items()]

@@ -46,17 +46,17 @@ async def start(node: ServiceHandle, journal: ServiceHandle, command: Start, opt
     # Only the queue continues a trace, and orders runs by their options.
     if not isinstance(node, Node) or type(command) is not Start or has_span():
         return await call_companion(journal, command, options)
-    unstarted, attempt = _UNSTARTED.get((node.cluster, node.name)), direct_attempt(node, queue_name(command.workflow))
-    if unstarted is None or attempt is None:
+    attempt = direct_attempt(node, queue_name(command.workflow))
+    if attempt is None or (node.cluster, node.name) not in _UNSTARTED:
         return await call_companion(journal, command, options)
     holder = new_holder(attempt.worker)
     try:
         reply = await call_companion(journal, replace(command, holder=holder), options)
     except (OutcomeUnknown, asyncio.CancelledError):
-        unstarted.put_nowait(Reclaim(command.id, holder))
+        give_back(node, [command.id], holder)
         raise
     if isinstance(reply, Granted) and not attempt.begin(reply.job, {}):
-        unstarted.put_nowait(Reclaim(command.id, holder))
+        give_back(node, [command.id], holder)
     return reply
 
 
@@ -65,11 +65,11 @@ def new_holder(worker: Worker) -> Holder:
     return Holder(worker.lock, worker.name, next(_serials))
 
 
-def give_back(node: Node, runs: Iterable[Reclaim]) -> None:
+def give_back(node: Node, ids: Iterable[str], holder: Holder) -> None:
     """Have runs enqueued that this process may have been granted, and won't begin."""
     if (unstarted := _UNSTARTED.get((node.cluster, node.name))) is not None:
-        for run in runs:
-            unstarted.put_nowait(run)
+        for id_ in ids:
+            unstarted.put_nowait(Reclaim(id_, holder, may_have_begun=False))
 
 
 class EndWatcher:

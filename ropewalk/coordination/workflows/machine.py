@@ -50,6 +50,7 @@ from ropewalk.coordination.workflows.limits import (
 from ropewalk.coordination.workflows.messages import (
     Adopt,
     Answer,
+    AnswersClaimed,
     ChildEnded,
     Command,
     ConfirmTimer,
@@ -414,7 +415,7 @@ def _apply_to_run(
             if command.what not in _CHANGING_STATE:
                 # Only an active run takes notes, so nothing follows from these.
                 return applied
-        case Grant() | OpenShards():
+        case Grant() | OpenShards() | AnswersClaimed():
             return refusal("bad_input", "Only an app's journal has shards.")
         case Lead() | HoldTimeouts():
             return Applied(SUPERSEDED)

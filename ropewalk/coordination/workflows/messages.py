@@ -193,11 +193,15 @@ class Adopt(msgspec.Struct, frozen=True, tag="workflow_adopt", gc=False):
     """Move some of a partition's runs of release 0.2.0 onto the job queue. The reply is 1 if more remain, else 0."""
 
 
-class Reclaim(msgspec.Struct, frozen=True, tag="workflow_reclaim", gc=False):
-    """Enqueue a direct run's activation if it still has this `holder`. The reply is then 1, else 0."""
+class Reclaim(msgspec.Struct, frozen=True, tag="workflow_reclaim", omit_defaults=True, gc=False):
+    """Enqueue a direct run's activation if it still has this `holder`. The reply is then 1, else 0.
+
+    If the activation `may_have_begun`, the job is its second attempt.
+    """
 
     id: str
     holder: Holder
+    may_have_begun: bool = True
 
 
 class Granted(msgspec.Struct, frozen=True, tag=True, gc=False):
@@ -225,6 +229,12 @@ class OpenShards(msgspec.Struct, frozen=True, tag="workflow_open_shards", gc=Fal
     """Open `shards` of an app's journal until it has so many. The reply is their number."""
 
     count: int
+
+
+class AnswersClaimed(msgspec.Struct, frozen=True, tag="workflow_answers_claimed", gc=False):
+    """A shard's message that a new run has taken the answers which waited for it: see `shards`."""
+
+    id: str
 
 
 class ListDirect(msgspec.Struct, frozen=True, tag="workflow_list_direct", gc=False):
@@ -645,7 +655,7 @@ Command = (
     | DiscardIncidents | Rerun | Reclaim | Grant | OpenShards
 )  # fmt: skip
 Timer = TimeOver | Forget | Wake | ExpireUnclaimed | ReportOvertaken | ForgetIncident | ForgetHistory
-Message = JobEnded | StartChild | ChildEnded | StreamBegun
+Message = JobEnded | StartChild | ChildEnded | StreamBegun | AnswersClaimed
 Query = (
     GetRun | GetSummary | GetJournal | GetJournals | ListRuns | ListNewest | ListUnended | ListOverdue | ListIncidents
     | ListDirect | ListRepeatedStarts | FindUnfinishedRuns

@@ -11,9 +11,10 @@ from typing import Final
 
 from ropewalk.coordination.jobs.own_worker import direct_attempts, own_worker
 from ropewalk.coordination.workflows import direct_starts
+from ropewalk.coordination.workflows.direct_runs import NO_HOLDER
 from ropewalk.coordination.workflows.limits import RUNS_PAGE_MAX
-from ropewalk.coordination.workflows.messages import Grant, GrantedJobs, Reclaim, run_of_job
-from ropewalk.coordination.workflows.shards import NO_HOLDER, OFFERS
+from ropewalk.coordination.workflows.messages import Grant, GrantedJobs, run_of_job
+from ropewalk.coordination.workflows.shards import OFFERS
 from ropewalk.core.codec import decode_value, encode_message
 from ropewalk.core.machine import NO_ID, Request
 from ropewalk.errors import NotAccepted, OutcomeUnknown
@@ -81,10 +82,10 @@ async def _take(node: Node, shard: LocalPartition, queues: Collection[str], offe
     try:
         answers = await shard.submit([Request(NO_ID, encode_message(grant))], priority=Priority.CRITICAL)
     except OutcomeUnknown:
-        direct_starts.give_back(node, [Reclaim(id_, grant.holder) for id_ in offers])
+        direct_starts.give_back(node, offers, grant.holder)
         raise
     for job in decode_value(answers.replies[0] or b"", GrantedJobs).jobs:
         id_ = run_of_job(job.id) or ""
         trace = (told_headers(context) or local_headers(context)) if (context := offers[id_]) else {}
         if not attempts[job.queue].begin(job, trace):
-            direct_starts.give_back(node, [Reclaim(id_, grant.holder)])
+            direct_starts.give_back(node, [id_], grant.holder)

@@ -3,33 +3,40 @@
     command in APP/2 ──start──► APP-workflows/3 ──`Grant`──► the worker of that shard's leader
     any command ──answer, cancellation──► APP-workflows/0 ──► the shard that the id names
 
-A shard has the runs that its partition's commands have enqueued without a key, and their children. Their ids name it
-(`jobs.shard_marks`), so no run ever moves. All other runs are in partition 0, where each key has its history.
+A shard has the runs that its partition's commands have enqueued under new ids, and their children. Their ids name it
+(`jobs.shard_marks`), so no run ever moves. All other runs are in partition 0, which knows an id that comes again.
 
 Only partition 0 knows which shards exist, and whether an answer names a key. So it gets all messages about runs, and
 passes those on. A message that overtakes its run's start waits for that, as in any partition.
+
+An answer that finds no run in its shard may name a key after all. So it returns to partition 0, where it waits or
+becomes a dead letter. The shard keeps a copy for a start that is on its way, and then reports `AnswersClaimed`.
 
 A shard *offers* a new run to its leader, which makes it one of the `direct_runs`, or has it enqueued.
 
 Pure:       no I/O, clock or randomness.
 Promise:    an offered activation is granted or enqueued, and only once; a run's messages stay in order.
-Not given:  one run for two starts with one generated id, if a shard has opened or the app was split between them.
+Not given:  that order for a run whose key is a deleted run's id, while it starts: an answer may be on its way back.
 Checked by: tests/coordination/workflows/test_shards.py
 """
 
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Any, Final, cast
 
 from msgspec.structs import replace
 
 from ropewalk.coordination.jobs.messages import Enqueue, StreamBegun
 from ropewalk.coordination.jobs.shard_marks import marked, shard_of
-from ropewalk.coordination.workflows import direct_runs, dispatch, machine
+from ropewalk.coordination.workflows import direct_runs, dispatch, machine, unclaimed
+from ropewalk.coordination.workflows.direct_runs import NO_HOLDER
 from ropewalk.coordination.workflows.limits import SHARDS_MAX
 from ropewalk.coordination.workflows.machine import WorkflowMachine
 from ropewalk.coordination.workflows.messages import (
     Answer,
+    AnswersClaimed,
     Command,
+    ExpireUnclaimed,
     FindUnfinishedRuns,
     Grant,
     GrantedJobs,
@@ -37,12 +44,13 @@ from ropewalk.coordination.workflows.messages import (
     OpenShards,
     Operate,
     Query,
+    Start,
     StartChild,
     StartWithOptions,
     Timer,
 )
 from ropewalk.coordination.workflows.run_entries import run_in
-from ropewalk.coordination.workflows.state import SHARD_COUNT, Holder, QueuedRun, ShardCount, Value, direct_key
+from ropewalk.coordination.workflows.state import SHARD_COUNT, QueuedRun, ShardCount, Value, direct_key
 from ropewalk.core import keyed
 from ropewalk.core import machine as kernel
 from ropewalk.core.codec import encode_value
@@ -50,12 +58,10 @@ from ropewalk.core.effects import Effect, Publish, Send
 from ropewalk.core.keyed import Applied
 from ropewalk.core.keyed_state.effect_encoder import EffectEncoder
 from ropewalk.core.partitioning import PartitionId, Topology, log_name
+from ropewalk.errors import Rejected
 
 OFFERS: Final = "/offers"
 """The subject of the events that have the ids of offered runs. No run has this id."""
-
-NO_HOLDER: Final = Holder("", "", 0)
-"""The holder of an offered run."""
 
 _Entry = keyed.Entry[Command | Timer | Message]
 
@@ -69,12 +75,12 @@ class AppJournalMachine(WorkflowMachine):
             settings = encode_value(replace(dispatch.settings_in(settings), own=own))
         super().__init__(name, place=place, settings=settings, **options)
         if own.partition:
-            self._apply, self._answer = _apply_in_shard, self._answer_in_shard
+            self._apply, self._answer = self._apply_in_shard, self._answer_in_shard
         else:
             self._apply = self._apply_in_first
         self._effect_encoder = _ShardEncoder(name, place, self._known)
         self.keyless_starts = 0
-        """The number of starts that this replica has applied, and that a shard could have had."""
+        """The number of starts that this replica has got from commands without a key."""
         self._may_have_grown = False
         self.topology = self._topology()
         self.on_topology: Callable[[], None] = lambda: None
@@ -109,9 +115,42 @@ class AppJournalMachine(WorkflowMachine):
         if entry.sender:
             if type(command) is StartWithOptions:
                 self.keyless_starts += not (command.terms and command.terms.is_keyed)
+            elif type(command) is AnswersClaimed:
+                return unclaimed.discard(state, command.id)
+            elif type(command) is Answer and entry.sender.startswith(f"{self._own.service}/"):
+                pass  # Its shard has returned it.
             elif isinstance(command, Answer | Operate | StreamBegun) and (shard := _addressed_shard(state, command)):
                 return Applied(None, {}, [Send("", command, at=replace(self._own, partition=shard))])
         return machine.apply(state, entry)
+
+    def _apply_in_shard(self, state: Mapping[str, Value], entry: _Entry) -> Applied[Value]:
+        command = entry.command
+        if type(command) is Grant:
+            return _grant(state, command, dispatch.settings_in(entry.settings))
+        if type(command) is OpenShards:
+            return Applied(0)
+        if type(command) is ExpireUnclaimed:
+            # Partition 0 has the dead letters.
+            return Applied(None, unclaimed.expire(state, command, entry.time_ns).writes)
+        if type(command) is Answer and command.keyed_id and entry.sender and run_in(state, command.id) is None:
+            kept: Applied[Value] = Applied(None)
+            # If too many wait, partition 0 decides: a run there may have taken the earlier ones.
+            with suppress(Rejected):
+                kept = unclaimed.keep(state, command, entry.time_ns)
+            return self._with_message(kept, command)
+        applied = machine.apply(state, entry)
+        if not isinstance(command, Start | StartChild):
+            return applied
+        if command.id in applied.writes and unclaimed.has_waiting(state, command.id):
+            applied = self._with_message(applied, AnswersClaimed(command.id))
+        # Only the queue orders runs by their priority.
+        is_plain = type(command) is StartWithOptions and entry.sender and not command.priority
+        return _offered(applied, command.id) if is_plain or type(command) is StartChild else applied
+
+    def _with_message(self, applied: Applied[Value], message: Answer | AnswersClaimed) -> Applied[Value]:
+        """Return a shard's change with a message to partition 0."""
+        send = Send("", message, at=PartitionId(self._own.service, 0))
+        return Applied(applied.reply, applied.writes, [*applied.effects, send])
 
     def _answer_in_shard(self, state: Mapping[str, Value], query: Query) -> object:
         if not isinstance(query, FindUnfinishedRuns):
@@ -156,19 +195,6 @@ def _addressed_shard(state: Mapping[str, Value], command: Answer | Operate | Str
         if any(run is not None and not command.id.startswith(f"{run.workflow}~") for run in runs):
             return 0
     return shard
-
-
-def _apply_in_shard(state: Mapping[str, Value], entry: _Entry) -> Applied[Value]:
-    command = entry.command
-    if type(command) is Grant:
-        return _grant(state, command, dispatch.settings_in(entry.settings))
-    if type(command) is OpenShards:
-        return Applied(0)
-    applied = machine.apply(state, entry)
-    # Only the queue orders runs by their priority.
-    if type(command) is StartChild or (type(command) is StartWithOptions and entry.sender and not command.priority):
-        return _offered(applied, command.id)
-    return applied
 
 
 def _offered(started: Applied[Value], id_: str) -> Applied[Value]:

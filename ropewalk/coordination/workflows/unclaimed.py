@@ -98,6 +98,16 @@ def claim(
     return claimed, outdated, writes
 
 
+def has_waiting(state: Mapping[str, Value], id_: str) -> bool:
+    """Return True if messages wait for a run."""
+    return _key(id_) in state
+
+
+def discard(state: Mapping[str, Value], id_: str) -> Applied[Value]:
+    """Remove the messages that wait for a run."""
+    return Applied(None, _take(state, _waiting(state, id_))[1])
+
+
 def expire(state: Mapping[str, Value], timer: ExpireUnclaimed, now_ns: int) -> Applied[Value]:
     """Remove messages whose time is over. An answer gets a last try as a timer, whose failure is its dead letter."""
     due = tuple(each for each in _waiting(state, timer.id) if each[:2] == (timer.name, timer.arrived_ns))

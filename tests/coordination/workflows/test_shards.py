@@ -13,10 +13,10 @@ from msgspec.msgpack import decode, encode
 from ropewalk.coordination.jobs import messages as jobs
 from ropewalk.coordination.jobs.shard_marks import marked, shard_of, unmarked
 from ropewalk.coordination.workflows import messages as m
+from ropewalk.coordination.workflows.direct_runs import NO_HOLDER
 from ropewalk.coordination.workflows.dispatch import child_id, is_child_id
-from ropewalk.coordination.workflows.limits import RUN_ID_CHARS_MAX, SHARDS_MAX
+from ropewalk.coordination.workflows.limits import ANSWER_KEPT_S, EARLY_MAX, RUN_ID_CHARS_MAX, SHARDS_MAX
 from ropewalk.coordination.workflows.service import journal_service
-from ropewalk.coordination.workflows.shards import NO_HOLDER
 from ropewalk.coordination.workflows.state import Holder, RunTerms, What
 from ropewalk.core.codec import decode_value, encode_value
 from ropewalk.core.machine import NO_ID, Batch, Received, Request
@@ -54,6 +54,18 @@ class Journal:
             elif isinstance(job := decode_value(each.command, jobs.Command), jobs.Enqueue):
                 self.activations.append(job)
         return outcome
+
+    def deliver_all(self):
+        while any(self.mail.values()):
+            self.deliver(Random(0))
+
+    def dead_letters(self):
+        """Let all waiting answers expire, and return the number of failures in each partition."""
+        times_ns = [(ANSWER_KEPT_S + seconds) * 10**9 for seconds in (60, 61)]
+        return [
+            sum(len(each.apply(Batch(10**6, ns, (), (), each.version, each.settings)).failures) for ns in times_ns)
+            for each in self.machines
+        ]
 
     def submit(self, number, command):
         return decode_value(self.apply(number, [Request(NO_ID, encode_value(command))]).replies[0], m.Reply)
@@ -118,7 +130,19 @@ def checked_history(seed, steps=150):
 
 @pytest.mark.parametrize("seed", range(8))
 def test_each_run_is_activated_once_in_its_shard_and_gets_its_signals_in_order(seed):
-    checked_history(seed)
+    assert not any(checked_history(seed).dead_letters())
+
+
+@pytest.mark.parametrize(("has_keyed_run", "count"), [(False, 1), (True, EARLY_MAX + 1)])
+def test_a_signal_for_a_deleted_run_is_one_dead_letter_unless_a_run_has_its_id_as_the_key(has_keyed_run, count):
+    j, id_ = Journal(), marked(f"order:{'0' * 32}", 1)
+    if has_keyed_run:
+        j.submit(0, m.Start(f"order:{id_}", "order", terms=RunTerms(queued=("paid",))))
+    for value in range(count):
+        answer = m.Answer(id_, "paid", value, keyed_id=f"order:{id_}", issued=jobs.Issued("shop", 1))
+        j.mail["shop/0", 0].append(encode_value(answer))
+    j.deliver_all()
+    assert j.dead_letters() == [not has_keyed_run, 0, 0]
 
 
 def test_a_run_with_a_priority_is_never_offered():

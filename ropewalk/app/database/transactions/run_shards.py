@@ -8,6 +8,7 @@ Checked by: tests/app/callables/workflows/test_run_shards.py
 from typing import Final
 
 from ropewalk.app.database.store.schema import RUN_SHARD
+from ropewalk.app.database.transactions.seeds import has_new_ids
 from ropewalk.app.database.transactions.transaction import Transaction
 from ropewalk.core.codec import encode_message
 from ropewalk.core.machine import Message
@@ -18,7 +19,8 @@ USE_RUN_SHARD: Final = "ropewalk.use_run_shard"
 
 def run_shard_of(transaction: Transaction) -> int:
     """Return the partition of the app's journal for the runs that a command enqueues without a key."""
-    if transaction.place.partitions == 1:
+    # An id that comes again must find its run, also if a shard has opened or the app was split meanwhile.
+    if transaction.place.partitions == 1 or not has_new_ids(transaction):
         return 0
     shard = transaction.place.partition + 1
     store = transaction.store if transaction.view is None else transaction.view.local

@@ -23,7 +23,7 @@ from typing import Final, Protocol
 
 import msgspec
 
-from ropewalk.app.database.messages import Call
+from ropewalk.app.database.messages import Call, NewCall
 from ropewalk.app.database.transactions.transaction import Transaction
 from ropewalk.core import json_layouts
 from ropewalk.core.codec import checksum
@@ -69,6 +69,11 @@ def time_of(seed: bytes) -> int:
 def without_time(seed: bytes) -> bytes:
     """Return a seed without the time of its cause."""
     return seed[_TIME_END:] if seed.startswith(_TIMED) else seed
+
+
+def has_new_ids(transaction: Transaction) -> bool:
+    """Return True unless a command's seed can come again in this data, as that of a redelivered event does."""
+    return not transaction.seed or type(transaction.call) is NewCall
 
 
 def next_seed(transaction: Transaction, app: str, call: Call, arguments: ArgumentForms) -> bytes:

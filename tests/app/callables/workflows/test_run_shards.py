@@ -21,11 +21,14 @@ from ropewalk.app.node.once_in.identities import row_id
 from ropewalk.app.node.preflight.cluster import AppDeployRules
 from ropewalk.coordination.jobs import client as queues
 from ropewalk.coordination.jobs import messages as jobs
+from ropewalk.coordination.jobs.own_worker import DirectAttempt
 from ropewalk.coordination.jobs.releases import can_read
 from ropewalk.coordination.jobs.shard_marks import marked, shard_of, unmarked
 from ropewalk.coordination.workflows import client as runs
+from ropewalk.coordination.workflows import shard_leaders
 from ropewalk.coordination.workflows.state import TIMEOUT_HOLD, State
 from ropewalk.core.codec import encode_value
+from ropewalk.core.mailbox import Retention
 from ropewalk.core.pausable import run_to_end
 from ropewalk.core.release_skew import PREVIOUS_RELEASE, RELEASE
 from ropewalk.errors import Rejected
@@ -112,6 +115,8 @@ def shop(log, partitions=3):
                 fulfil.forget(run)
             case "review":
                 review.using(key=run).enqueue()
+            case "repeat":
+                fulfil.using(key=run).enqueue(id, "waits")
             case "approve the review":
                 review.answer(run, "go", "reviewed")
             case _:
@@ -344,6 +349,71 @@ def test_signals_timeouts_cancellations_and_operators_reach_a_run_in_a_shard():
     run_virtual(main())
 
 
+@pytest.mark.parametrize(
+    ("name", "start", "signal"), [("review", "review", "approve the review"), ("fulfil", "repeat", "reviewed")]
+)
+@pytest.mark.parametrize("is_early", [True, False])
+def test_a_signal_reaches_the_run_whose_key_is_the_id_of_a_deleted_run(name, start, signal, is_early):
+    async def main():
+        async with sharded_node(new_log()) as s:
+            await s.result(id_ := await s.place.call(1))
+            for action in "forget", *((signal, start) if is_early else (start, signal)):
+                await s.act.call(1, id_, action)
+                await asyncio.sleep(1)
+            assert await getattr(s, name).run_with_key(id_).result() == "reviewed"
+
+    run_virtual(main())
+
+
+@pytest.mark.parametrize("cause", ["no leader takes it", "its worker is draining"])
+def test_an_offered_run_that_never_began_is_enqueued_as_its_first_attempt(cause, monkeypatch):
+    async def main():
+        async with sharded_node(log := new_log()) as s:
+            await s.place.call(1, "slow")
+            await until(lambda: log.steps, every_s=0.5)
+            [listed] = (await queues.read(s.node, jobs.ListJobs("workflow/fulfil"), jobs.JobPage)).items
+            job = await queues.read(s.node, jobs.GetJob(listed.id), jobs.JobView)
+            assert [each.number for each in job.attempts] == [1]
+
+    if cause == "no leader takes it":
+        monkeypatch.setattr(shard_leaders, "_serve", AsyncMock())
+    else:
+        monkeypatch.setattr(DirectAttempt, "begin", lambda *_: False)
+    run_virtual(main())
+
+
+def test_a_generated_id_that_comes_again_after_the_shards_have_opened_has_one_run():
+    app, placed, sent = App("post", partitions=2), set(), []
+
+    async def send() -> None:
+        sent.append(this_step().key)
+
+    @app.workflow
+    async def notify(flow: Flow) -> None:
+        await flow.do(send)
+
+    @app.command(unique_key=True)
+    def place() -> str:
+        placed.add(app.now())
+        return notify.enqueue()
+
+    async def main():
+        engine, now_ns, request_ids = open_engine("memory:"), virtual_loop().now_ns, Retention(period_ns=60 * 10**9)
+        async with open_node(app.service(), engine, clock_ns=now_ns, check=False, request_ids=request_ids) as node:
+            with app.using_backend(EmbeddedBackend(node)):
+                first = await place.using(key="order 7").call()
+                await run_shards.open_shards(node)
+                await asyncio.sleep(120)
+                # A partition forgets old replies when it stores a new one.
+                await place.using(key="order 8").call()
+                await asyncio.sleep(1)
+                again = await place.using(key="order 7").call()
+                await asyncio.sleep(1)
+                assert (len(placed), again, len(sent)) == (3, first, 2)
+
+    run_virtual(main())
+
+
 def test_a_key_has_one_run_whether_a_command_or_a_caller_starts_it():
     async def main():
         async with sharded_node(log := new_log()) as s:
@@ -425,7 +495,7 @@ def test_a_resent_request_gives_all_steps_the_same_keys_in_any_shard():
             await flow.do(close)
             raise Refuse("sold_out")
 
-        @app.command(unique_key=True)
+        @app.command
         def place() -> str:
             return fulfil.enqueue()
 
