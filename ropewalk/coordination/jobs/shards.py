@@ -327,6 +327,7 @@ class ShardTransitions(SplitTransitions):
         for settings in announcement.local:
             self._queue(settings.name).settings = settings
         for name in [*catalog.queues]:
+            # Updates `is_gathering`.
             self._queue(name)
 
     def _return_waiting(self) -> None:
