@@ -130,6 +130,7 @@ prove: compile  ## simulate each system under faults: make prove SEEDS=100
 	$(BIN)/python -m tests.deploys --seeds $(or $(SEEDS),200)
 	PLAN_SEEDS=1000 $(BIN)/pytest tests/app/database/evolution/test_plans.py
 	$(BIN)/python -m tests.effects --seeds $(or $(SEEDS),200)
+	$(BIN)/python -m tests.effects.sharded_orders --seeds $(or $(SEEDS),50)
 
 # Fifteen minutes each. A fault needs hosts with networks of their own: Linux with `ip`, and root or user namespaces.
 prove-cluster: compile  ## two hours of faults on real nodes: make prove-cluster SECONDS=60

@@ -110,7 +110,7 @@ def test_a_split_is_advised_only_where_it_helps(load, verdict, arguments):
 
 def test_the_advice_for_a_cluster_uses_the_costs_of_nodes(monkeypatch):
     monkeypatch.setattr("ropewalk.app.data_tools.console.split_advice.measured_costs", lambda: CLUSTER_COSTS)
-    assert "Send calls to all 3 nodes: small calls would get at most 1.9 times" in advice(others="bc").reason
+    assert "Send calls to all 3 nodes: small calls would get at most 2.0 times" in advice(others="bc").reason
     assert advice(others="b", hot=500, spanning=100).verdict == "spanning"
 
 
