@@ -102,6 +102,9 @@ async def _measure(setting: Setting, shape: Shape, loads: Sequence[Load]) -> lis
         own = await deploy(stack, setting, clock, shape)
         controls = [(await deploy(stack, setting, clock, shape.control))[0] for _ in range(_CONTROLS)]
         clock.slow_down(_clock_factor([*own, *controls]))
+        for deployment in *own, *controls:
+            if deployment.connect_later is not None:
+                await deployment.connect_later()
         capacities = []
         for load in loads:
             setting.tell(f"{shape.processes} {shape.kind}: {load.words}")

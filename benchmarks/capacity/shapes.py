@@ -6,9 +6,10 @@ import os
 import subprocess
 import sys
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
+from functools import partial
 from math import inf
 from pathlib import Path
 from tempfile import mkdtemp
@@ -82,6 +83,8 @@ class Deployment:
     engine_pids: Sequence[int] = ()
     clients: list["subprocess.Popen[str]"] = field(default_factory=list)
     points: int = 0
+    connect_later: Callable[[], Awaitable[None]] | None = None
+    """Connects callers that add no rows. A server closes a connection whose first request is long in coming."""
 
     def tell_clients(self, line: str) -> None:
         """Send a line to each process of `benchmarks.capacity.client`."""
@@ -133,10 +136,12 @@ async def deploy(stack: AsyncExitStack, setting: Setting, clock: SlowClock, shap
         entrances = [_serve(stack, clock, shape, route) for _ in range(shape.routers)]
         deployment.router_pids = [each.process.pid for each in entrances]
     stack.callback(callers.close)
-    await callers.connect(entrances, shape.callers * shape.processes)
+    connect = partial(callers.connect, entrances, shape.callers * shape.processes)
     if shape.adds_rows_in_bulk:
         await _add_rows_in_bulk(deployment, clock)
+        deployment.connect_later = connect
     else:
+        await connect()
         await _add_rows(callers)
     for _ in range(shape.clients):
         command = [sys.executable, "-m", "benchmarks.capacity.client", str(callers.rows)]
