@@ -182,16 +182,18 @@ class RpcServer:
 
     def _submit_unparsed(self, batch: wire.SubmitUnparsed) -> Awaitable[bytes]:
         # A retry of one request may have overtaken the batch.
-        is_known = batch.id in self._responses or batch.id in self._calls
-        requests: Sequence[Request] | None = ()
-        if not is_known:
-            place = self._place()
-            requests = None if place is None else self._parser.requests(batch, *place)
-        if requests is None:
+        if (cached := self._responses.get(batch.id)) is not None:
+            return ready_response(cached[1])
+        if (known := self._calls.get(batch.id)) is not None:
+            response, connection = known
+            connection.stays = True
+            return asyncio.shield(response)
+        place = self._place()
+        if place is None or (requests := self._parser.requests(batch, *place)) is None:
             self._forget(batch.acknowledged)
             return ready_response(self._returned(()))
         parsed = wire.SubmitEach(requests, (), batch.deadline_s, batch.priority, batch.id, batch.acknowledged)
-        return self._answer_once(parsed) if is_known else self._begin_each(parsed, is_vetted=True)
+        return self._begin_each(parsed, is_vetted=True)
 
     def _read_unparsed(self, batch: wire.ReadUnparsed) -> "asyncio.Future[bytes]":
         response: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
