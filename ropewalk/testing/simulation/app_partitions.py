@@ -35,7 +35,7 @@ from ropewalk.app.state_machine.splits.requests import begin_call
 from ropewalk.app.state_machine.splits.resharder import SPLIT_TAG
 from ropewalk.core.chain import Head, Position
 from ropewalk.core.codec import VERSION_MAX, decode_record
-from ropewalk.core.machine import NO_ID, Event, Failure, Request
+from ropewalk.core.machine import NO_ID, Event, Failure, Message, Request
 from ropewalk.core.mailbox import Delivery, Evaluated
 from ropewalk.core.partitioning import PartitionId, Partitioning, count_of
 from ropewalk.errors import Failed, NotAccepted, OutcomeUnknown, Rejected
@@ -288,12 +288,13 @@ class AppSimulation(Harness):
             raise
 
     def _check_results(self, requests: Sequence[Request], results: Results) -> None:
-        events, sent = [], []
+        events, sent = list[Event](), list[Message]()
         for run in [self.recording.commands[int(each.subject)] for each in results.events if each.kind == COMMITTED]:
             transaction = self.serial.commit(run)
             self.note(f"#{len(self.serial.story) - 1} at {run.time_ns % 10**12 / 1e9:.4f}  {self.serial.story[-1]}")
             events += transaction.events
-            sent += transaction.sent
+            # A record keeps a message's fields, but not its class, such as `PlainJob`.
+            sent += (Message(*msgspec.structs.astuple(each)) for each in transaction.sent)
             if run.is_blamed:
                 if self._terms[run.place.partition] <= CRASHES_MAX:
                     raise Broken(f"a command is blamed only after {CRASHES_MAX} crashes [{run.call.name}]")

@@ -173,6 +173,11 @@ def test_a_new_leader_that_leaves_the_old_locks(monkeypatch):
     assert "no lock remains" in claim_found(counters)
 
 
+@pytest.mark.first_tier
+def test_a_right_app_whose_commands_enqueue_jobs_passes():
+    assert isinstance(run_concurrently(contended.app, 108, partitions=4), Passed)
+
+
 def test_a_stall_in_real_time_does_not_end_a_simulated_query(monkeypatch):
     def stalled(name, limit_s, *others):
         return Watch(name, limit_s - 2, *others)
