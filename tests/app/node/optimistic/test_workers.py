@@ -166,11 +166,16 @@ def test_a_connected_client_spreads_its_calls_over_the_workers_that_do_not_lead(
                 break
             wait.pause_sync()
         assert not counts["0"]
-        page = settled(client, "GET", "/console/services/bank").text
-        [valid_share] = re.findall(
-            r"total</t[dh]>.*?(\d+)%", page.partition("Commands outside the leader")[2], re.DOTALL
-        )
-        assert int(valid_share) > 50
+        # The share includes the calls that came before the workers had their copies.
+        wait = Wait("the console's share of valid attempts to pass a half")
+        while True:
+            page = settled(client, "GET", "/console/services/bank").text
+            attempts = page.partition("Commands outside the leader")[2]
+            [valid_share] = re.findall(r"total</t[dh]>.*?(\d+)%", attempts, re.DOTALL)
+            if int(valid_share) > 50:
+                break
+            asyncio.run(send_some())
+            wait.pause_sync()
         assert "came while their worker had no copy" in page
 
 
