@@ -319,7 +319,7 @@ def test_no_call_fails_or_reads_an_old_score_while_the_leaders_change(rpcs, chan
                 work = next(each for each in node.replicas if not each.leads).take_lead()
             else:
                 work = split(node, partitions=5) if change == "split" else node.cluster.drain(node.cluster.name)
-            changing, scores = asyncio.create_task(work), count(4)
+            scores = count(4)
 
             async def play():
                 score = next(scores)
@@ -327,9 +327,10 @@ def test_no_call_fails_or_reads_an_old_score_while_the_leaders_change(rpcs, chan
                 assert await entrances[score // 3 % 3].each("score") == [score] * 24
                 await passed(0.02)
 
-            while not changing.done():
-                await play()
-            await changing
+            async with asyncio.TaskGroup() as tasks:
+                changing = tasks.create_task(work)
+                while not changing.done():
+                    await play()
             rpcs.clear()
             for _ in range(6):
                 await play()

@@ -236,9 +236,9 @@ def test_each_job_ends_once_through_failovers_a_split_and_a_rolling_deploy_that_
                 await asyncio.sleep(3)
                 await old.stop()
 
-        changing = asyncio.ensure_future(change())
-        await order_until(changing.done)
-        await changing
+        async with asyncio.TaskGroup() as tasks:
+            changing = tasks.create_task(change())
+            await order_until(changing.done)
         await asyncio.sleep(5)
         new, cluster.log.most_running = cluster.nodes[-1], 0
         ids |= dict(zip(await asyncio.gather(*(new.order.call(n, 1) for n in range(12))), range(12), strict=True))

@@ -573,15 +573,15 @@ def test_each_run_takes_effect_once_through_a_split_failovers_and_a_replacement_
                     await asyncio.sleep(draw.uniform(3, 7))
                     await (nodes.kill(old) if is_killed else old.stop())
 
-            changing = asyncio.ensure_future(change())
-            while not changing.done():
-                s, kind = nodes.all[-1], draw.choice(["plain", "slow", "waits"])
-                ids.append(await s.place.using(deadline_s=60).call(len(ids), kind))
-                expected.append("yes" if kind == "waits" else "done")
-                if kind == "waits":
-                    await s.act.using(deadline_s=60).call(draw.randrange(99), ids[-1], "yes")
-                await asyncio.sleep(0.5)
-            await changing
+            async with asyncio.TaskGroup() as tasks:
+                changing = tasks.create_task(change())
+                while not changing.done():
+                    s, kind = nodes.all[-1], draw.choice(["plain", "slow", "waits"])
+                    ids.append(await s.place.using(deadline_s=60).call(len(ids), kind))
+                    expected.append("yes" if kind == "waits" else "done")
+                    if kind == "waits":
+                        await s.act.using(deadline_s=60).call(draw.randrange(99), ids[-1], "yes")
+                    await asyncio.sleep(0.5)
             s = nodes.all[-1]
             assert [await s.result(each) for each in ids] == expected
             assert {await s.steps_of.call(number) for number in range(len(ids))} == {1}

@@ -7,7 +7,6 @@ import shutil
 import signal
 import socket
 import ssl
-import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
@@ -31,8 +30,6 @@ from tests.app.node.local_reads.tallies import app, put, value_of, whoami
 from tests.cli.running import ROOT, ropewalk, running
 from tests.preloaded import Forked
 from tests.waiting import pause_thread, until_sync
-
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="Local reads need Linux")
 
 APP = f"{tallies.__name__}:app"
 SMALL_STORE = "--with", f"{tallies.__name__}:with_small_store"

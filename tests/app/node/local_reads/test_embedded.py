@@ -17,8 +17,6 @@ from tests.app.node.local_reads.tallies import app, put, value_of, whoami
 from tests.app.node.local_reads.test_connected import UNWATCHED, attach
 from tests.cli.running import ROOT
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="Local reads need Linux")
-
 LEADER = f"""
 import sys
 from {tallies.__name__} import app

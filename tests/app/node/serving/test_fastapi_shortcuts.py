@@ -19,6 +19,7 @@ from ropewalk.access import Caller
 from ropewalk.app.node.serving import fastapi_shortcuts
 from ropewalk.app.node.serving.url_arguments import parameters_in
 from tests import patient_httpx as httpx
+from tests.requirements import skip_as_impossible
 
 app = App("till")
 
@@ -276,7 +277,7 @@ def test_a_route_with_dependencies_runs_them_and_skips_only_the_matching(options
         request.state.caller = Caller("ada", roles=("client",), only={"member": "ada"})
 
     if not options.keys() <= inspect.signature(FastAPI.include_router).parameters.keys():
-        pytest.skip("This FastAPI has no limits on forms.")
+        skip_as_impossible("this FastAPI has no limits on forms")
     api, matched = program(include={"dependencies": [Depends(sign_in)], **options}), []
     requests = [("GET", f"/queries/statement?id={each}", b"", {}) for each in ("ada", "ben")]
 
