@@ -1,3 +1,5 @@
+"""Skips these tests on systems without local reads."""
+
 import sys
 
 import pytest
