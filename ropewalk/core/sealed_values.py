@@ -1,4 +1,4 @@
-"""What the layers below an app know of a value with encoded fields: see `sealed_values`.
+"""The form of a value with encoded fields, for the layers below an app: see `sealed_values`.
 
 Pure:       no I/O, clock or randomness.
 """

@@ -24,7 +24,7 @@ BATCH_BYTES_MAX: Final = 256 * 1_024
 BATCH_REQUESTS_MAX: Final = 512
 
 _REQUEST_BYTES_LEAST: Final = BATCH_BYTES_MAX // BATCH_REQUESTS_MAX
-"""What a smaller request counts as, so that one limit of size keeps both."""
+"""A smaller request counts as this size, so the limit on bytes also limits the number of requests."""
 
 SendBatch = Callable[[Sequence[bytes]], Awaitable[Sequence[bytes]]]
 """A function that sends requests together, and returns one response for each."""

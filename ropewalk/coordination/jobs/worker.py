@@ -250,7 +250,7 @@ class Worker:
         self._results: list[AttemptResult] = []
         self._unclaimed: dict[tuple[str, int], _Unclaimed] = {}
         self._claiming: set[tuple[str, int]] = set()
-        """Those of the unclaimed jobs that polls name, and that the queue may therefore have."""
+        """The unclaimed jobs that a poll has named, so the queue may know them."""
         self._variables = copy_context()
         self._has_news, self._is_idle, self._has_room = asyncio.Event(), asyncio.Event(), asyncio.Event()
         self._expiry: asyncio.TimerHandle | None = None

@@ -71,7 +71,7 @@ class _Shortcut(NamedTuple):
     app: ASGIApp
     dependant: Any
     dependencies: list[Any]
-    """Those that the route has listed itself."""
+    """The dependencies that the route itself lists."""
 
     def is_valid(self) -> bool:
         """Return True if FastAPI would call the same handler. Libraries add logins to existing routes."""
