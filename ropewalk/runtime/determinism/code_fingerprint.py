@@ -103,6 +103,9 @@ class _Walk:
         yield value.__bases__
         yield [annotations_of(value), *(getattr(value, name, None) for name in _FIELDS)]
         for name, member in vars(value).items():
+            # Python 3.14 computes the annotations with this function, whose closure is the class's whole namespace.
+            if name in ("__annotate__", "__annotate_func__"):
+                continue
             # Libraries keep their caches under names with an underscore.
             if not name.startswith("_") or isinstance(member, FunctionType | classmethod | staticmethod):
                 yield name, member
