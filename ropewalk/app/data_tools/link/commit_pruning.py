@@ -20,7 +20,7 @@ from ropewalk.app.data_tools.link.database import LinkedDatabase, open_database
 from ropewalk.app.node.background.link_progress import RelayProgress
 from ropewalk.coordination.jobs.client import read
 from ropewalk.coordination.jobs.messages import GetJob, JobState, JobView
-from ropewalk.coordination.jobs.shard_marks import unmarked
+from ropewalk.coordination.jobs.shard_marks import shard_of, unmarked
 from ropewalk.coordination.workflows.client import SUFFIX
 from ropewalk.coordination.workflows.messages import FindUnfinishedRuns, GetJournal, JournalPage
 from ropewalk.errors import RopewalkError, sentence
@@ -102,7 +102,11 @@ async def _can_run_continue(node: Node, id_: str, incarnation: int) -> bool:
 
 async def _repeated_elsewhere(node: Node, rows: Mapping[bytes, tuple[str, int]]) -> list[bytes]:
     """Return the rows whose run is unfinished in another shard. After a restore, it has the rows of the lost one."""
-    if not rows or len((journal := companion_of(node, SUFFIX, made_by="with_workflows")).partitions) == 1:
+    if not rows:
+        return []
+    journal = companion_of(node, SUFFIX, made_by="with_workflows")
+    # The backup may be from before the shards.
+    if len(journal.partitions) == 1 and not any(shard_of(run) for run, _ in rows.values()):
         return []
     query = FindUnfinishedRuns([*{unmarked(run) for run, _ in rows.values()}])
     found = await list_all(journal, query, tuple[str, int])

@@ -552,6 +552,19 @@ def test_once_in_keeps_the_rows_of_a_lost_run_while_its_repeat_is_unfinished_in_
     run_virtual(main())
 
 
+def test_once_in_keeps_the_rows_of_a_shards_run_after_a_restore_from_before_the_shards():
+    async def main():
+        async with (s := shop(new_log())).app.open("memory:", clock_ns=virtual_loop().now_ns) as node:
+            waiting, done = await s.place.call(1, "waits"), await s.place.call(2)
+            await asyncio.sleep(1)
+            rows = [(b"repeated", marked(waiting, 2), 0, True), (b"ended", marked(done, 2), 0, True)]
+            database = SimpleNamespace(run=AsyncMock(return_value=rows))
+            await commit_pruning._check_page(database, "commits", node)
+            assert database.run.call_args.kwargs["ended"] == [b"ended"]
+
+    run_virtual(main())
+
+
 @pytest.mark.parametrize(("mark", "reads", "is_readable"), [("", 14, True), ("~=2", 14, False), ("~=2", 15, True)])
 def test_a_worker_of_the_previous_release_gets_no_job_of_a_shards_run(mark, reads, is_readable):
     job = jobs.LeasedJob(f"workflow/fulfil{mark}:{'a' * 32}/7/step/ship#1", "ship", b"{}", 1, 1)
