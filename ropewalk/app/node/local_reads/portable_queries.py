@@ -18,7 +18,8 @@ import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
-from functools import partial
+from enum import Enum
+from functools import cached_property, partial
 from operator import call, is_
 from types import CellType, CodeType, FunctionType, MemberDescriptorType, ModuleType
 from typing import Any, Final, get_args
@@ -86,14 +87,31 @@ def _settings() -> tuple[object, ...]:
 
 
 def _with_hooks(root: object) -> list[object]:
-    """Return an object, and the functions that the fields of its classes call."""
-    roots = [root]
+    """Return an object, and the code that it reaches but its fingerprint leaves out."""
+    roots, known = [root], {id(root)}
     for each in roots:
-        for value, _ in reached_objects(each):
-            if type(value).__module__.startswith(("pydantic.", "sqlmodel.", "msgspec.")):
-                hooks = [getattr(value, name, None) for name in _HOOK_NAMES]
-                roots += [hook for hook in hooks if isinstance(hook, FunctionType) and hook not in roots]
+        for value, is_own in reached_objects(each):
+            for hook in _hooks_of(value, is_own=is_own):
+                if id(hook) not in known:
+                    known.add(id(hook))
+                    roots.append(hook)
     return roots
+
+
+def _hooks_of(value: object, *, is_own: bool) -> Iterator[object]:
+    """Yield the functions that a field calls, the class of a constant, or the private code of a class."""
+    if type(value).__module__.startswith(("pydantic.", "sqlmodel.", "msgspec.")):
+        hooks = [getattr(value, name, None) for name in _HOOK_NAMES]
+        yield from (hook for hook in hooks if isinstance(hook, FunctionType | partial))
+    if issubclass(type(value), Enum | tuple | msgspec.Struct):
+        yield type(value)
+    elif is_own and isinstance(value, type):
+        yield from getattr(value, "__private_attributes__", {}).values()
+        for name, member in vars(value).items():
+            if name.startswith("_") and not name.startswith("__"):
+                is_wrapper = inspect.getattr_static(member, "__wrapped__", None) is not None
+                if is_wrapper or issubclass(type(member), type | property | cached_property):
+                    yield member
 
 
 class _Inspection:
@@ -114,6 +132,10 @@ class _Inspection:
             elif is_own and isinstance(value, FunctionType) and not _is_generated(value):
                 names |= (used := {each for each in names_in(value.__code__) if not each.startswith("__")})
                 if not self._admits_function(value, used):
+                    return False
+            elif type(value) is partial:
+                parts = value.func, *value.args, *value.keywords.values()
+                if not self._are_constant(parts, set(), set()):
                     return False
         for each in classes:
             # Descriptors are methods and fields.

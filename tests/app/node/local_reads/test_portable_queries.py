@@ -7,15 +7,16 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from decimal import Decimal
-from functools import cache
+from enum import Enum
+from functools import cache, cached_property, partial
 from os import getenv
 from types import ModuleType, SimpleNamespace
-from typing import Annotated, ClassVar
+from typing import Annotated, ClassVar, NamedTuple
 from zoneinfo import ZoneInfo
 
 import msgspec
 import pytest
-from pydantic import AfterValidator, BaseModel, Field
+from pydantic import AfterValidator, BaseModel, Field, PrivateAttr
 
 from ropewalk import App
 from ropewalk.app.node.local_reads.portable_queries import PortableQueries
@@ -227,3 +228,33 @@ def test_a_query_that_reaches_settings_without_naming_them_stays_on_the_node():
         return Plain()
 
     assert PortableQueries(app.code, []).names == {"plain"}
+
+
+@pytest.mark.parametrize("kind", ["property", "cached", "method", "nested", "attribute", "partial", "enum", "tuple"])
+@pytest.mark.parametrize("reads_settings", [True, False])
+def test_the_code_behind_private_members_and_constants_is_inspected(kind, reads_settings):
+    app, read = App("shop"), (lambda *_: PRICES["tea"]) if reads_settings else (lambda *_: 3)
+
+    class Private(BaseModel):
+        _price: int = PrivateAttr(default_factory=read)
+
+    class Partial(BaseModel):
+        price: int = Field(default_factory=partial(PRICES.get, "tea") if reads_settings else partial(read))
+
+    class Drink(Enum):
+        TEA = 1
+        price = property(read)
+
+    class Item(NamedTuple):
+        price = property(read)
+
+    members = {"property": property(read), "cached": cached_property(read), "method": cache(read)}
+    members["nested"] = type("Prices", (), {"of": read})
+    others = {"attribute": Private, "partial": Partial, "enum": Drink.TEA, "tuple": Item()}
+    source = others[kind] if kind in others else type("Cart", (), {"_price": members[kind]})
+
+    @app.query
+    def price() -> str:
+        return str(source)
+
+    assert PortableQueries(app.code, []).names == (set() if reads_settings else {"price"})
