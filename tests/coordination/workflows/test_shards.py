@@ -1,6 +1,6 @@
 """The rules of a journal's shards, in generated histories whose messages take any time.
 
-Never write `stored/shards.msgpack` again: it is `sample()` as the release that introduced shards gave it.
+Never write the files in `stored/` again: they are the `SAMPLES` as the release that introduced shards gave them.
 """
 
 from collections import Counter, defaultdict, deque
@@ -46,6 +46,9 @@ class Journal:
         self.records.append((number, batch))
         outcome = machine.apply(batch)
         machine.check()
+        return self.take(number, outcome)
+
+    def take(self, number, outcome):
         assert not outcome.failures
         self.offers[number] += [decode(each.data) for each in outcome.events if each.kind == "workflow_offer"]
         for each in outcome.sent:
@@ -174,16 +177,58 @@ def test_no_key_or_caller_makes_a_mark(id_):
     assert (shard_of(id_), unmarked(id_)) == (0, id_)
 
 
-def sample() -> bytes:
-    """Return `stored/shards.msgpack`."""
-    j = checked_history(1, steps=60)
+def reclaims():
+    """Return a journal with two reclaimed runs. Only the first may have begun."""
+    j = Journal()
+    for digit, may_have_begun in ("0", True), ("1", False):
+        id_ = marked(f"order:{digit * 32}", 1)
+        j.apply(1, messages=[Received("shop/0", encode_value(m.StartWithOptions(id_, "order")))])
+        j.submit(1, m.Grant([id_], holder := Holder("", "worker", 1), ["workflow/order"], 1))
+        j.submit(1, m.Reclaim(id_, holder, may_have_begun))
+    return j
+
+
+def claimed_answer():
+    """Return a journal in which a signal has overtaken its run's start, and so has also waited in partition 0."""
+    j, id_ = Journal(), marked(f"order:{'0' * 32}", 1)
+    answer = m.Answer(id_, "paid", 7, keyed_id=f"order:{id_}", issued=jobs.Issued("shop", 1))
+    start = m.StartWithOptions(id_, "order", {}, issued=jobs.Issued(), terms=RunTerms(queued=("paid",)))
+    for shard, message in enumerate([answer, start]):
+        j.mail["shop/0", shard].append(encode_value(message))
+        j.deliver_all()
+    return j
+
+
+SAMPLES = {"shards": lambda: checked_history(1, steps=60), "reclaims": reclaims, "answers-claimed": claimed_answer}
+
+
+def sample(name) -> bytes:
+    """Return `stored/NAME.msgpack`."""
+    j = SAMPLES[name]()
     return encode((j.records, [each.digest() for each in j.machines]))
 
 
-def test_the_stored_sample_gives_the_same_state():
-    stored = (Path(__file__).parent / "stored/shards.msgpack").read_bytes()
+def replayed(name):
+    """Return the journal of a stored sample, which must reach the stored state."""
+    stored = (Path(__file__).parent / f"stored/{name}.msgpack").read_bytes()
     records, digests = decode(stored, type=tuple[list[tuple[int, Batch]], list[bytes]])
-    machines = [new_machine(number) for number in range(SHARDS + 1)]
+    j = Journal()
+    j.machines, j.records = [new_machine(number) for number in range(SHARDS + 1)], records
     for number, batch in records:
-        machines[number].apply(batch)
-    assert [each.digest() for each in machines] == digests
+        j.take(number, j.machines[number].apply(batch))
+    assert [each.digest() for each in j.machines] == digests
+    return j
+
+
+def test_the_stored_sample_gives_the_same_state():
+    replayed("shards")
+
+
+def test_a_stored_reclaim_resumes_its_run_only_if_that_may_have_begun():
+    assert [each.options.is_resumed for each in replayed("reclaims").activations] == [True, False]
+
+
+def test_a_stored_claim_keeps_a_received_signal_from_becoming_a_dead_letter():
+    j = replayed("answers-claimed")
+    journal = j.read(1, m.GetRun(marked(f"order:{'0' * 32}", 1)), m.View).journal
+    assert ([each.value for each in journal if each.what is What.SIGNALLED], j.dead_letters()) == ([7], [0, 0, 0])

@@ -5,6 +5,7 @@ from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from random import Random
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, patch
@@ -13,7 +14,9 @@ import pytest
 
 from ropewalk import App, Flow, Refuse, open_engine, open_node, this_step
 from ropewalk.app.data_tools.link import commit_pruning
+from ropewalk.app.database.transactions.run_shards import run_shard_of
 from ropewalk.app.database.transactions.step_replies import Run
+from ropewalk.app.database.transactions.transaction import CURRENT
 from ropewalk.app.node.background import run_shards
 from ropewalk.app.node.background.reply_sweep import _finished_among
 from ropewalk.app.node.local_backend import EmbeddedBackend
@@ -39,6 +42,7 @@ from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests import patient_httpx as httpx
 from tests.app.callables.jobs import test_job_shards
+from tests.app.database.transactions.test_cancelled_timers import load_sample
 from tests.app.state_machine.spanning_commands.test_rerouting import network  # noqa: F401
 from tests.coordination.jobs.test_operating import command
 from tests.spans import collected
@@ -412,6 +416,30 @@ def test_a_generated_id_that_comes_again_after_the_shards_have_opened_has_one_ru
                 assert (len(placed), again, len(sent)) == (3, first, 2)
 
     run_virtual(main())
+
+
+def shard_probe():
+    app = App("shop", partitions=2)
+    app.table(Order)
+
+    @app.workflow
+    async def fulfil(flow: Flow) -> None:
+        pass
+
+    @app.command
+    def shard(id: int) -> tuple[int, int]:
+        transaction = CURRENT.get()
+        return transaction.place.partition, run_shard_of(transaction)
+
+    return app, shard
+
+
+def test_a_stored_note_gives_only_its_partition_a_shard():
+    """stored/run-shard.zlib has the logs of `shard_probe` after `USE_RUN_SHARD` in partition 1."""
+    app, shard = shard_probe()
+    with app.test(now=datetime(2027, 1, 9, tzinfo=UTC), partitions=2) as test:
+        load_sample(test, "run-shard.zlib")
+        assert {shard.call_sync(number) for number in range(8)} == {(0, 0), (1, 2)}
 
 
 def test_a_key_has_one_run_whether_a_command_or_a_caller_starts_it():
