@@ -8,6 +8,7 @@ import dis
 import inspect
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import cached_property
 from itertools import pairwise
 from types import CodeType, FunctionType
 from typing import Any, Final
@@ -28,18 +29,20 @@ def reads_system_clock(function: object) -> bool:
         for value, is_own in reached:
             if _is_clock(value) if not is_own else isinstance(value, FunctionType) and _calls_clock(value):
                 return True
-            roots += [each for each in _hidden_in(value) if id(each) not in known]
+            roots += [each for each in _hidden_in(value, is_own=is_own) if id(each) not in known]
             known |= {id(each): each for each in roots}
     return False
 
 
-def _hidden_in(value: Any) -> Iterator[object]:
+def _hidden_in(value: Any, *, is_own: bool) -> Iterator[object]:
     """Yield the code behind a table or a class that a fingerprint leaves out."""
     if issubclass(type(value), Table):
         yield from (each.cls for each in value.definition.codec.forms)
     elif issubclass(type(value), type):
         yield from (each.default_factory for each in getattr(value, "__pydantic_fields__", {}).values())
         yield from (getattr(each, "factory", None) for each in getattr(value, "__struct_defaults__", ()))
+        if is_own:
+            yield from (each for each in vars(value).values() if type(each) in (property, cached_property))
 
 
 def _is_clock(value: Any) -> bool:

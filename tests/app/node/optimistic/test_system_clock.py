@@ -45,6 +45,12 @@ class Touched(BaseModel):
         self.at = time_ns()
 
 
+class Receipt:
+    @property
+    def _issued_ns(self):
+        return time_ns()
+
+
 plain, touched = shop.table(Plain), shop.table(Touched, derived=["at"])
 
 
@@ -64,8 +70,9 @@ def inner() -> None:
         lambda: Model(id=1),
         lambda: Record(1),
         lambda: touched[1],
+        lambda: Receipt()._issued_ns,
     ],
-    ids=range(8),
+    ids=range(9),
 )
 def test_a_clock_is_found_in_helpers_commands_defaults_and_hooks(function):
     assert reads_system_clock(function)
