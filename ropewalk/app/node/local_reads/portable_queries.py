@@ -2,9 +2,9 @@
 
 A fingerprint compares functions, classes and constants at one moment. So a query stays on the node if it names the
 environment, a mutable object such as a dict or Django's settings, or a variable that a function declares `global`.
-Other code may still assign to a module or a class, so both processes keep checking what each name refers to.
+It also stays if it names a library that may read such state, or a file. Other code may still assign to a module or a
+class, so both processes keep checking what each name refers to.
 
-Not given:  noticing state that only a library's code reads.
 Checked by: tests/app/node/local_reads/test_portable_queries.py
 """
 
@@ -32,6 +32,15 @@ from ropewalk.core.release_skew import RELEASE
 from ropewalk.runtime.determinism.code_fingerprint import CONSTANTS, code_fingerprint, names_in, reached_objects
 
 _STATELESS_PACKAGES: Final = ("ropewalk", "typing")
+
+_PURE_PACKAGES: Final = {
+    *_STATELESS_PACKAGES, "abc", "base64", "binascii", "bisect", "_bisect", "builtins", "calendar", "collections",
+    "contextlib", "copy", "dataclasses", "datetime", "decimal", "enum", "fractions", "functools", "_functools",
+    "hashlib", "_hashlib", "heapq", "_heapq", "hmac", "ipaddress", "itertools", "json", "logging", "math", "msgspec",
+    "numpy", "operator", "_operator", "pydantic", "pydantic_core", "re", "sqlmodel", "statistics", "string",
+    "textwrap", "time", "types", "typing_extensions", "unicodedata", "uuid", "zoneinfo",
+}  # fmt: skip
+"""The libraries whose results depend on no variable or file of the process, apart from `_settings`."""
 
 _LOOKUPS: Final = frozenset({"getattr", "globals", "hasattr", "open", "vars"})
 """The built-in functions that reach a variable or a file which no name in the code shows."""
@@ -122,11 +131,14 @@ class _Inspection:
         self._candidates: dict[tuple[int, str], _Binding] = {}
         self._assigned: dict[int, set[str]] = {}
         """The names that functions declare `global`, by the id of their namespace."""
+        self._own_packages: set[str] = set()
 
     def admits(self, root: object) -> bool:
         """Return True if the code that an object reaches depends only on constants."""
         self._candidates, classes, names = {}, list[type](), set[str]()
-        for value, is_own in reached_objects(root):
+        reached = [*reached_objects(root)]
+        self._own_packages = {_package_of(value) for value, is_own in reached if is_own}
+        for value, is_own in reached:
             if is_own and isinstance(value, type):
                 classes.append(value)
             elif is_own and isinstance(value, FunctionType) and not _is_generated(value):
@@ -140,7 +152,7 @@ class _Inspection:
         for each in classes:
             # Descriptors are methods and fields.
             plain = [own for own in self._bound(id(each), vars(each), names) if not hasattr(type(own), "__get__")]
-            if not self._are_constant(plain, names, set()):
+            if not self._are_constant([each, *plain], names, set()):
                 return False
         self.bindings |= self._candidates
         return True
@@ -178,26 +190,36 @@ class _Inspection:
     def _are_constant(self, values: Iterable[object], names: set[str], seen: set[int]) -> bool:
         """Return True if no value can change. Of a module or a function, only attributes with these names count."""
         for value in values:
-            if id(value) in seen or isinstance(value, (*CONSTANTS, type, logging.Logger)):
+            if id(value) in seen or isinstance(value, (*CONSTANTS, logging.Logger)):
                 continue
             seen.add(id(value))
             if isinstance(value, ModuleType):
                 is_constant = self._admits_module(vars(value), names, seen)
+            elif isinstance(value, type):
+                is_constant = all(map(self._is_inspected_or_pure, value.__mro__))
             elif isinstance(value, FunctionType):
                 attributes = self._bound(id(value), vars(value), names)
-                is_constant = value is not os.getenv and self._are_constant(attributes, names, seen)
+                is_constant = self._is_inspected_or_pure(value) and self._are_constant(attributes, names, seen)
             elif isinstance(value, tuple | frozenset):
                 is_constant = self._are_constant(value, names, seen)
             elif isinstance(value, msgspec.Struct) and value.__struct_config__.frozen:
                 is_constant = self._are_constant(msgspec.structs.astuple(value), names, seen)
             elif inspect.isbuiltin(value):
                 # It may be a dict's `get`.
-                is_constant = self._are_constant([value.__self__], set(), seen)
+                is_constant = self._is_inspected_or_pure(value) and self._are_constant([value.__self__], set(), seen)
             else:
-                is_constant = type(value).__module__.partition(".")[0] in _STATELESS_PACKAGES or bool(get_args(value))
+                is_constant = _package_of(type(value)) in _STATELESS_PACKAGES or bool(get_args(value))
             if not is_constant:
                 return False
         return True
+
+    def _is_inspected_or_pure(self, code: object) -> bool:
+        return (package := _package_of(code)) in self._own_packages or package in _PURE_PACKAGES
+
+
+def _package_of(code: Any) -> str:
+    """Return the top package of a class or function. A built-in method names none."""
+    return str(code.__module__ or "builtins").partition(".")[0]
 
 
 def _is_generated(function: FunctionType) -> bool:

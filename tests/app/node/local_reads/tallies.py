@@ -9,6 +9,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ropewalk import App
+from ropewalk.app.node.local_reads import portable_queries
 from ropewalk.app.node.optimistic.store_copy import PublishingStore
 from ropewalk.app.state_machine.machine import AppMachine
 from ropewalk.core.lsm.ordered_store import StoreSizes
@@ -18,6 +19,9 @@ from ropewalk.storage.ports.segment_store import open_store
 RELEASE = int(os.environ.get("TALLIES_RELEASE", "1"))
 
 UNIT = 1
+
+# Else `os.getpid` would keep each query on the node.
+portable_queries._PURE_PACKAGES.add("posix")
 
 app = App("tallies")
 

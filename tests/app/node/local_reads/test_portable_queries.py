@@ -1,8 +1,12 @@
 """A query that names anything which may differ between two processes with equal code stays on the node."""
 
+import gettext
+import json
 import logging
 import math
 import os
+import socket
+from configparser import ConfigParser
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
@@ -10,6 +14,7 @@ from decimal import Decimal
 from enum import Enum
 from functools import cache, cached_property, partial
 from os import getenv
+from pathlib import Path
 from types import ModuleType, SimpleNamespace
 from typing import Annotated, ClassVar, NamedTuple
 from zoneinfo import ZoneInfo
@@ -258,3 +263,32 @@ def test_the_code_behind_private_members_and_constants_is_inspected(kind, reads_
         return str(source)
 
     assert PortableQueries(app.code, []).names == (set() if reads_settings else {"price"})
+
+
+def test_a_query_that_names_a_library_which_reads_files_or_settings_stays_on_the_node():
+    app = App("shop")
+
+    class Settings(ConfigParser):
+        pass
+
+    @app.query
+    def by_class() -> str:
+        return Path("rates.txt").read_text()
+
+    @app.query
+    def by_base_class() -> list[str]:
+        return Settings().read("shop.ini")
+
+    @app.query
+    def by_function() -> str:
+        return gettext.gettext("Tea")
+
+    @app.query
+    def by_builtin() -> str:
+        return socket.gethostname()
+
+    @app.query
+    def computed() -> str:
+        return json.dumps([math.sqrt(2), str(Decimal(1)), datetime.fromisoformat("2027-01-01").year])
+
+    assert PortableQueries(app.code, []).names == {"computed"}
