@@ -22,7 +22,7 @@ _REASONS: Final = {
     "clock": "read the clock without a reserved time, or came too late for it",
     "stale": "ran on a state that the leader no longer knew",
     "schema": "came during a migration, a split, a purge or a restore",
-    "release": "came to a node whose code or packages differ from the leader's",
+    "release": "came to a node whose code, constants or packages differ from the leader's",
     "record_full": "did not fit their record",
     "unsupported": "used a feature that needs the leader",
     "error": "raised an exception or timed out",

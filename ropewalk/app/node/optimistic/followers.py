@@ -98,7 +98,9 @@ class FollowerPartition(AttemptingPartition):
         partition = replica.partition
         machine = cast(AppMachine, partition.machine)
         if partition.is_rewriting or machine.tables_for_attempts() is None:
-            return Verdict.SCHEMA
+            # The schema has a checksum of each command, with the constants that it reads.
+            differs = machine.deployment.is_stored and machine.deployment.layout()[0] is not machine.schema
+            return Verdict.RELEASE if differs else Verdict.SCHEMA
         if self._own_attempter is None or self._own_attempter.machine is not machine:
             self._own_attempter = Attempter(machine, partition.replies)
         return self._own_attempter

@@ -240,6 +240,24 @@ def test_a_follower_only_forwards_to_a_leader_with_other_code(other):
     run_virtual(scenario())
 
 
+@virtual
+async def test_a_follower_whose_command_reads_another_constant_forwards_and_names_the_release():
+    def service_with(step):
+        own = App(app.name)
+        table = own.table(Tally)
+
+        @own.command
+        def add(id: int) -> int:
+            return table.put(Tally(id, step)).count
+
+        return own.service()
+
+    async with cluster(service_with(1), service_with(2), service_with(1)) as nodes:
+        for node, outcome in (1, "release"), (2, "valid"):
+            assert await together(nodes[node], requests_of(add)) == [1] * CALLS
+            assert outcomes() == {outcome: CALLS}
+
+
 def test_the_checksum_of_an_installation_covers_its_packages_and_its_release_name(tmp_path, monkeypatch):
     checksums = [installation_checksum(app.code), installation_checksum(app.code)]
     monkeypatch.syspath_prepend(tmp_path)
