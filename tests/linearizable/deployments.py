@@ -5,6 +5,7 @@ import os
 import signal
 import subprocess
 import sys
+from math import inf
 
 from benchmarks import commits
 from ropewalk.cli.launch.launcher import node_engine
@@ -80,7 +81,7 @@ async def attempts_at(target):
 class Workers:
     """Each worker leads a partition, and no other can take it over."""
 
-    serve, can_split, ids = SERVE, True, IDS
+    serve, can_split, ids, leaders = SERVE, True, IDS, 3
 
     async def start(self, folder, stack, routed):
         options = ["--engine", f"sqlite:{folder / 'data'}", "--workers", "3", *["--routers", "1"] * routed]
@@ -98,10 +99,12 @@ class Workers:
         await self._kill(3)
 
     async def freeze_leader(self, callers):
-        pid, failures = callers.random.choice(self.pids[:3]), callers.failures
-        os.kill(pid, signal.SIGSTOP)
-        await until(lambda: callers.failures >= failures + 5)
-        os.kill(pid, signal.SIGCONT)
+        number, failures, answered = callers.random.randrange(3), callers.failures, callers.answered.total()
+        # A worker that leads nothing may have no connection either, and then no call fails.
+        enough = inf if number < self.leaders else answered + 2_000
+        os.kill(self.pids[number], signal.SIGSTOP)
+        await until(lambda: callers.failures >= failures + 5 or callers.answered.total() >= enough)
+        os.kill(self.pids[number], signal.SIGCONT)
 
     async def _kill(self, number):
         kill(self.pids[number])
@@ -111,7 +114,7 @@ class Workers:
 class Optimistic(Workers):
     """One worker leads the only partition, and the others run its commands."""
 
-    serve, can_split = (*SERVE[:2], "--optimistic"), False
+    serve, can_split, leaders = (*SERVE[:2], "--optimistic"), False, 1
 
     async def kill_leader(self, callers):
         await self._kill(callers.random.choice([0, 0, 1, 2]))
