@@ -170,7 +170,7 @@ define install
 endef
 
 $(BIN)/pip:
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "Ropewalk needs Python 3.11 or newer: make PYTHON=python3.12")'
+	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 15) and "Ropewalk needs Python 3.15 or newer: make PYTHON=python3.15")'
 	@$(PYTHON) -m venv .venv
 
 .venv/demo .venv/demo-nats: constraints.txt pyproject.toml | $(BIN)/pip
