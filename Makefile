@@ -4,7 +4,7 @@ BIN := .venv/bin
 # Blocks of a megabyte go back to the system when they are freed (mallopt(3)): else some tests grow to gigabytes.
 test test-all second-tier third-tier phases costs uncompiled quick lowest newest: export MALLOC_MMAP_THRESHOLD_ ?= 1048576
 
-.PHONY: demo setup compile test test-all second-tier third-tier phases costs first-programs all-programs uncompiled quick programs lint check lowest newest newest-python prove prove-cluster bench reference docs
+.PHONY: demo setup compile test test-all second-tier third-tier phases costs first-programs all-programs uncompiled quick programs lint check lowest newest prove prove-cluster bench reference docs
 
 SHOWN := story payments clinical cluster commerce logistics media
 
@@ -94,22 +94,7 @@ newest:  ## the cheap tests that start no process, with the newest release of ev
 	$(NEWEST_INSTALL) --upgrade --upgrade-strategy eager -r .venv-newest/newest.txt
 	ROPEWALK_COMPILED=0 $(NEWEST_INSTALL) --no-deps --no-build-isolation --editable .
 	@CFLAGS=-O0 $(call compile,.venv-newest/bin)
-	.venv-newest/bin/python -m pytest -q -n 2 --dist worksteal --tier $(or $(TIER),unit) $(TEST)
-
-NEWEST_PYTHON := $(or $(shell python3.14 -c 'import sys; print(sys.executable)' 2> /dev/null),.tools/python3.14/bin/python)
-EXAMPLE_TESTS := tests/benchmarks/test_tpcc.py tests/http/test_router.py tests/test_fastapi.py
-# All tests of apps would take CI too near its limit. These start servers, and read what earlier releases stored.
-APP_TESTS := tests/app/embedding/test_eager_tasks.py tests/app/database/rows/test_earlier_rows.py tests/app/embedding/test_running.py tests/app/embedding/test_web.py
-
-newest-python: export EARLIER_PYTHON := $(CURDIR)/$(BIN)/python
-newest-python: $(NEWEST_PYTHON) .venv/ready  ## apps and examples on Python 3.14; APP_TESTS=FILES runs all tests of these
-	$(MAKE) newest PYTHON=$(NEWEST_PYTHON) TEST="tests/app $(addprefix --ignore ,$(APP_TESTS))"
-	.venv-newest/bin/python -m pytest -q -n 4 --dist worksteal $(APP_TESTS) $(EXAMPLE_TESTS)
-	.venv-newest/bin/python -m pytest -q -n 4 tests/test_docs.py -k "what_a_page_shows and (README or start.md or services.md)"
-	.venv-newest/bin/python -m ropewalk demo story --once > /dev/null
-
-.tools/python%/bin/python:
-	micromamba create --yes --quiet --prefix $(CURDIR)/.tools/python$* --channel conda-forge python=$*
+	.venv-newest/bin/python -m pytest -q -n 2 --dist worksteal --tier unit $(TEST)
 
 NEWEST_INSTALL := .venv-newest/bin/python -m pip install --quiet --disable-pip-version-check --no-compile
 

@@ -5,7 +5,7 @@
 # SERVICE may be a folder. REQUIREMENTS then names a file in it that lists the service's own packages.
 
 # This stage has a C compiler, which the final image doesn't need.
-FROM python:3.11 AS build
+FROM python:3.15 AS build
 WORKDIR /srv/ropewalk
 COPY constraints.txt pyproject.toml README.md LICENSE SECURITY.md ./
 COPY ropewalk ropewalk
@@ -17,7 +17,7 @@ ENV ROPEWALK_COMPILED=1
 RUN sed -e '/^ /d' -e 's/ \\$//' constraints.txt > versions.txt \
     && pip install --no-cache-dir --ignore-installed --root /installed --constraint versions.txt ".[${EXTRAS}]"
 
-FROM python:3.11-slim
+FROM python:3.15-slim
 COPY --from=build /installed/usr/local /usr/local
 ARG SERVICE
 WORKDIR /srv/service

@@ -7,6 +7,7 @@ import os
 import shutil
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 from zipfile import ZipFile
 
@@ -14,6 +15,7 @@ import pytest
 
 from ropewalk.extensions import FOLDER, MANIFEST, SWITCH, is_compiled
 from tests.requirements import require, require_extensions
+from tools.compile import modules_of, read_sources
 
 ROOT = Path(__file__).parents[1]
 COPIED = """
@@ -71,6 +73,11 @@ def test_ci_runs_this_clone_compiled() -> None:
     require_extensions()
     modules = [".".join(path.relative_to(ROOT).with_suffix("").parts) for path in ROOT.glob("ropewalk/**/*.pxd")]
     assert [name for name in modules if not is_compiled(name)] == []
+
+
+def test_ruff_keeps_each_compiled_module_to_the_syntax_that_cython_knows() -> None:
+    targets = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["ruff"]["per-file-target-version"]
+    assert targets == {str(each): "py311" for each in modules_of(read_sources()) if each.suffix == ".py"}
 
 
 def test_extensions_run_unless_they_are_switched_off(built: Path) -> None:

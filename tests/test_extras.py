@@ -36,7 +36,7 @@ def test_the_hints_name_the_packages_of_the_extras() -> None:
         "nats": [*extras.NATS],
         "owntracks": [*extras.OWNTRACKS],
         "postgresql": [*extras.POSTGRESQL],
-        "pydantic": ["pydantic>=2.11"],
+        "pydantic": ["pydantic>=2.14"],
         "redis": [*extras.REDIS],
         "s3": [*extras.S3],
     }

@@ -18,7 +18,7 @@ jobs:
     timeout-minutes: 90
     # The tests install Debian's servers as root, and make network namespaces and loop devices.
     container:
-      image: python:3.11-bookworm
+      image: python:3.15-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v4
@@ -38,22 +38,15 @@ jobs:
           # Third-party sample files are not part of the repository.
           SAMPLES: optional
 
-  # A sample of the tests, which needs no outside program. The job above has Linux with Python 3.11.
+  # A sample of the tests, which needs no outside program. The job above has Linux.
   quick:
-    strategy:
-      fail-fast: false
-      matrix:
-        os: [ubuntu-24.04, macos-15]
-        python: ["3.11", "3.12", "3.13", "3.14"]
-        exclude:
-          - { os: ubuntu-24.04, python: "3.11" }
-    runs-on: ${{ matrix.os }}
+    runs-on: macos-15
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v4
       - uses: actions/setup-python@v5
         with:
-          python-version: ${{ matrix.python }}
+          python-version: "3.15"
       - run: make quick
         env:
           SKIPS: fail
@@ -76,7 +69,7 @@ jobs:
       - uses: actions/checkout@v4
       - uses: actions/setup-python@v5
         with:
-          python-version: "3.11"
+          python-version: "3.15"
       - run: make setup
       - run: .venv/bin/pytest tests/events/kafka
         env:

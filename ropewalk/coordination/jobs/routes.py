@@ -153,7 +153,8 @@ class Schedules(msgspec.Struct, frozen=True):
 
 def job_details(job: messages.JobView) -> JobDetails:
     """Return a job with its arguments and result decoded."""
-    fields = asdict(job) | {"arguments": without_type_stamp(_decoded(job.arguments)), "result": _decoded(job.result)}
+    fields = asdict(job)
+    fields.update(arguments=without_type_stamp(_decoded(job.arguments)), result=_decoded(job.result))
     del fields["stamp"], fields["result_stamp"], fields["incarnation"], fields["shard"]
     if owner := owner_of(job.id, job.queue, fields.pop("reply_to")):
         fields[owner.kind] = owner.id
@@ -169,7 +170,7 @@ def schedule_details(view: ScheduleView) -> ScheduleDetails:
 def _decoded(data: bytes) -> object:
     try:
         return msgspec.json.decode(data) if data else None
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeError, RecursionError:
         return data.decode(errors="backslashreplace")
 
 

@@ -53,7 +53,7 @@ from ropewalk.core.keyed import Applied
 from ropewalk.core.old_marks import differ_only_by_marks
 from ropewalk.core.sealed_values import are_same_values
 
-SUCCESSOR: Final = msgspec.msgpack.Decoder(StartWithOptions | Answer)
+SUCCESSOR: Final[msgspec.msgpack.Decoder[Any]] = msgspec.msgpack.Decoder(StartWithOptions | Answer)
 
 
 def start_run(

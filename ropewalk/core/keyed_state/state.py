@@ -203,7 +203,7 @@ class _ReadTracking(dict[str, Any]):
         return value
 
     def get(self, key: str, default: Any = None, /) -> Any:
-        return self[key] if key in self else default  # noqa: SIM401 - this is `get`
+        return self[key] if key in self else default
 
     def values(self) -> Any:
         self._note_scan()

@@ -316,7 +316,7 @@ class NatsLog:
         """Update `leader` and return it: "" if the stream has none, or doesn't answer."""
         try:
             await self._move_leader(lambda _: True)
-        except (NotAccepted, OutcomeUnknown):
+        except NotAccepted, OutcomeUnknown:
             self.leader = ""
         return self.leader
 
@@ -445,7 +445,7 @@ class NatsLog:
         return state
 
     async def _check_trimmed(self, after: Position) -> None:
-        first = max((await self._state())["first_seq"], self._trimmed + 1)
+        first = Position(max((await self._state())["first_seq"], self._trimmed + 1))
         if first > after + 1:
             raise Trimmed(
                 f"{self._stream}: the records after {after} were deleted; the log begins at {first}.", begins=first
@@ -506,7 +506,7 @@ class NatsLog:
                 if limit == 1 and patience_s <= _ANOTHER_S:
                     return await self._one_from_any(stream, subject, first, patience_s)
                 return await self._from_any(stream, first, limit, patience_s)
-            except (TimeoutError, OutcomeUnknown, NotAccepted):
+            except TimeoutError, OutcomeUnknown, NotAccepted:
                 pass
             try:
                 return await self._from_leader(stream, subject, first, timeout_s=patience_s)
@@ -615,7 +615,7 @@ class NatsLog:
             # A record that is sent much later, for example after a reconnect, might name pieces that are purged.
             if self._now_s() - began_s > _PIECES_S or not self._connection.client.is_connected:
                 raise NotAccepted(f"{self._stream}: a record of {len(payload)} bytes could not be written in time.")
-        except (NotAccepted, OutcomeUnknown):
+        except NotAccepted, OutcomeUnknown:
             has_failed = True
             self._abandoned.update(written)
             raise

@@ -219,7 +219,7 @@ class Sale:
 
     async def _count_units_gone(self) -> int:
         stock = (await self._shop.get(f"/stock/{_SKU}")).raise_for_status().json()
-        self._units_gone = self.units - stock["on_hand"]
+        self._units_gone = self.units - int(stock["on_hand"])
         return self._units_gone
 
     async def _payments(self) -> AsyncIterator[Any]:
@@ -249,7 +249,7 @@ class _Connections:
             told = await reader.readuntil(b"\r\n\r\n")
             size = next(line for line in told.lower().splitlines() if line.startswith(b"content-length:"))
             return int(told.split(b" ", 2)[1]), await reader.readexactly(int(size.split(b":")[1]))
-        except (OSError, asyncio.IncompleteReadError):
+        except OSError, asyncio.IncompleteReadError:
             self._open.pop(edge)[1].close()
             raise
 

@@ -378,8 +378,8 @@ def test_a_search_reads_few_rows_and_gives_way_between_pages():
                 code.Note(id_, "common", rng.normal(size=64).round(2).tolist()) for id_ in range(start, start + 600)
             )
             test.put(code.table, *rows)
-        for search in lambda: code.by_word.find().ranked("common"), lambda: code.by_meaning.find().nearest([1] * 64):
-            rows, pauses = code.ask(lambda: work(search))  # noqa: B023
+        for each in lambda: code.by_word.find().ranked("common"), lambda: code.by_meaning.find().nearest([1] * 64):
+            rows, pauses = code.ask(lambda: work(each))  # noqa: B023
             assert rows < 25
             assert pauses > 1_200 / 256
 

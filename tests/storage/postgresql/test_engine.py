@@ -512,7 +512,7 @@ def test_nodes_share_a_service_and_go_on_when_the_server_has_crashed(database: S
         while True:
             try:
                 return int((await node.call(Add("visits", 1), request_id=request_id)).value)
-            except (NotAccepted, OutcomeUnknown):
+            except NotAccepted, OutcomeUnknown:
                 await asyncio.sleep(0)
 
     asyncio.run(scenario())
@@ -599,12 +599,12 @@ def test_followers_hear_of_more_logs_than_fit_one_notification(database: Server,
         async with opened(database.url(tmp_path / "a")) as one, opened(database.url(tmp_path / "b")) as other:
             teller, hearer = (cast(Any, each.log)._session for each in (one, other))
             logs = range(2**31 - 600, 2**31)
-            for log in logs:
-                teller.watch(log)
-                hearer.watch(log)
-                teller.tell(log, 2**63 - 1)
-            for log in logs:
-                assert await hearer.wait(log, START, within_s=60)
+            for number in logs:
+                teller.watch(number)
+                hearer.watch(number)
+                teller.tell(number, 2**63 - 1)
+            for number in logs:
+                assert await hearer.wait(number, START, within_s=60)
 
     asyncio.run(scenario())
 

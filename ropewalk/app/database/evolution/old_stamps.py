@@ -314,7 +314,8 @@ def _upgrade_counts(
 
 
 def _may_be_row(data: dict[str, Any], table: TableSchema) -> bool:
-    if data.keys().isdisjoint([*table.key, *map(table.stored_names.get, table.key), *table.former_names]):
+    stored_key = [table.stored_names.get(each, each) for each in table.key]
+    if data.keys().isdisjoint([*table.key, *stored_key, *table.former_names]):
         return False
     required = {field for field, text in table.fields.items() if "." not in field and "required" in text.split()}
     is_known = all(key in table.fields or key in table.former_names or key.startswith("$") for key in data)

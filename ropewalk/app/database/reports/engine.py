@@ -71,7 +71,7 @@ class SqlEngine:
 
     def __init__(self, *, threads: int, memory_bytes_max: int) -> None:
         self._memory_bytes_max = memory_bytes_max
-        limits = {"threads": threads, "memory_limit": f"{memory_bytes_max}B"}
+        limits: dict[str, Any] = {"threads": threads, "memory_limit": f"{memory_bytes_max}B"}
         self._database = duckdb.connect(config=_STARTING_SETTINGS | limits)
         self._database.execute(f"CREATE SCHEMA {STORAGE_SCHEMA}")
         for setting in _SETTINGS:

@@ -5,7 +5,7 @@ Checked by: tests/app/reports/test_exactness.py, tests/app/reports/test_limits.p
 
 import math
 import re
-from collections.abc import Hashable, Sequence
+from collections.abc import Sequence
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from itertools import accumulate
@@ -57,7 +57,7 @@ def literal_of(value: Any) -> str:
     return f"(NULL::{_TYPES[type(value)]})"
 
 
-def _kind_of(item: Any) -> Hashable:
+def _kind_of(item: Any) -> object:
     match item:
         case str():
             return str, places_of(item), has_offset(item)

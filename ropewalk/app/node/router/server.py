@@ -18,7 +18,7 @@ from contextlib import asynccontextmanager
 from functools import partial
 from itertools import count
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, cast
 from urllib.parse import urlsplit
 
 from ropewalk.app.node.router.connection import RouterConnection
@@ -172,15 +172,14 @@ class _Dialer:
         return refusal
 
     async def _connect(self, new_link: Callable[[], Any]) -> NodeLink:
-        link: NodeLink
         if isinstance(self.target, Path):
             with short_address(self.target) as address:
                 _, link = await asyncio.get_running_loop().create_unix_connection(new_link, address)
-            return link
+            return cast(NodeLink, link)
         url = urlsplit(self.target)
         link = await open_connection(
             new_link, url.hostname or "", url.port or (443 if self._tls else 80), tls=self._tls
         )
         if not link.transport.is_closing():
             link.transport.write(PREFACE + link_credentials(self._access)[0])
-        return link
+        return cast(NodeLink, link)

@@ -71,7 +71,9 @@ def order(client: CommandClient, id_: str, *, as_json: bool) -> None:
     record = client.get(f"/order-records/{quote(id_, safe='')}", RECORD)
     found, buyer = record["order"], record["buyer"] or {}
     if as_json:
-        own = {name: record[name] for name in ("placed_at", "buyer", "tax", "lines") if name in record}
+        own: dict[str, Any] = {
+            name: record[name] for name in ("placed_at", "buyer", "tax", "lines") if name in record
+        }
         print_json({"ucp": ORDER_UCP, **found, **own})
         return
     text = partial(amount_text, currency=found["currency"])

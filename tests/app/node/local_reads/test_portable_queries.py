@@ -206,7 +206,7 @@ def test_a_query_that_reaches_settings_without_naming_them_stays_on_the_node():
         currency: str = msgspec.field(default_factory=helper)
 
     class Plain(BaseModel):
-        id: Annotated[str, AfterValidator(lambda id: id.strip())] = Field(default_factory=str)
+        id: Annotated[str, AfterValidator(lambda text: text.strip())] = Field(default_factory=str)
 
     @app.query
     def by_text() -> float:

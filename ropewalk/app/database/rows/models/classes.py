@@ -20,7 +20,7 @@ from ropewalk.app.database.store.keys import field_names
 
 _PYDANTIC: Final = ("pydantic", "pydantic_core", "pydantic_extra_types", "annotated_types")
 _MODEL_LIBRARIES: Final = (*_PYDANTIC, "pydantic_settings", "sqlmodel", "sqlalchemy")
-_PYDANTIC_MIN: Final = (2, 11)
+_PYDANTIC_MIN: Final = (2, 14)
 _set: Final = object.__setattr__
 
 declared_fields: Final[Callable[[type], tuple[str, ...] | None]] = lru_cache(4096)(field_names)
@@ -242,7 +242,7 @@ def adapter_of(hint: Any) -> Any:
     pydantic = sys.modules["pydantic"]
     with suppress(ValueError):
         if tuple(map(int, pydantic.VERSION.split(".")[:2])) < _PYDANTIC_MIN:
-            raise TypeError(f"Pydantic {pydantic.VERSION} is too old. Install 2.11 or newer")
+            raise TypeError(f"Pydantic {pydantic.VERSION} is too old. Install 2.14 or newer")
     try:
         adapter = pydantic.TypeAdapter(hint)
         adapter.rebuild()

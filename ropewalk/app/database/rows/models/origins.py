@@ -10,7 +10,7 @@ import dataclasses
 import inspect
 import sys
 from collections import deque
-from collections.abc import Callable, Collection, Hashable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
 from contextvars import ContextVar
 from copy import copy, deepcopy
@@ -64,7 +64,7 @@ class Origin(NamedTuple):
     constructed: Values | None = None
 
 
-Origins = dict[Hashable, Origin]
+Origins = dict[int | tuple[object, ...], Origin]
 """Origins by the id of their object. `was_read` and `predecessor_of` use tuples as keys."""
 
 TRACKED: Final[ContextVar[Origins | None]] = ContextVar("ropewalk_origins", default=None)
