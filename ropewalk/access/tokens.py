@@ -173,8 +173,7 @@ class TokenVerifier:
                     with suppress(jwt.InvalidSignatureError, jwt.InvalidKeyError):
                         claims = jwt.decode(
                             token,
-                            key.public,
-                            algorithms=list(key.algorithms),
+                            jwt.Key.load(key.public, header["alg"]),
                             issuer=settings.issuer,
                             leeway=LEEWAY_S,
                             options={"require": ["exp", "sub"], "verify_iat": False, "verify_aud": False},

@@ -30,7 +30,7 @@ class Issuer:
         return {name: value for name, value in (usual | claims).items() if value is not None}
 
     def bearer(self, kid: str = "first", key=None, **claims: object) -> dict[str, str]:
-        token = jwt.encode(self.claims(**claims), key or self.keys[kid], "ES256", headers={"kid": kid})
+        token = jwt.encode(self.claims(**claims), jwt.Key.load(key or self.keys[kid], "ES256"), headers={"kid": kid})
         return {"authorization": f"Bearer {token}"}
 
     async def answer(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

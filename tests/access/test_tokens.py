@@ -64,7 +64,10 @@ async def test_only_a_valid_token_names_a_caller(tmp_path) -> None:
             invalid = [
                 *(issuer.bearer(**{"routing": "*", **each}) for each in changes),
                 bearer(jwt.encode(claims, None, "none", headers={"kid": "first"})),
-                *(bearer(jwt.encode(claims, bytes(32), "HS256", headers={"kid": k})) for k in ("first", "shared")),
+                *(
+                    bearer(jwt.encode(claims, jwt.Key.load(bytes(32), "HS256"), headers={"kid": k}))
+                    for k in ("first", "shared")
+                ),
                 *map(bearer, ("a.b.c", "..", "opaque")),
             ]
             for headers in invalid:
