@@ -44,8 +44,8 @@ class Acceptor:
 
     async def start(self) -> None:
         """Begin to accept connections."""
-        # asyncio's own loops accept as many in a turn as the backlog that they were given, with or without room.
-        backlog = 1 if isinstance(self._loop, asyncio.BaseEventLoop) else BACKLOG
+        # asyncio's own loops accept one more in a turn than the backlog that they were given, with or without room.
+        backlog = 0 if isinstance(self._loop, asyncio.BaseEventLoop) else BACKLOG
         if self._listener.family in (socket.AF_INET, socket.AF_INET6):
             self._server = await self._loop.create_server(self._accept_others, sock=self._listener, backlog=backlog)
         else:
