@@ -89,12 +89,14 @@ def test_what_is_like_no_command_suggests_none() -> None:
 
 def test_help_and_suggestions_import_no_command() -> None:
     script = (
-        "import sys; from click.testing import CliRunner; from ropewalk.cli.main import main\n"
-        "for words in ([], ['payments'], ['coordination'], ['ledgr']): CliRunner().invoke(main, words)\n"
+        # Not with `click.testing`, which imports asyncio itself.
+        "import sys; from contextlib import suppress; from ropewalk.cli.main import main\n"
+        "for words in ([], ['payments'], ['coordination'], ['ledgr']):\n"
+        "    with suppress(SystemExit): main(words)\n"
         "print({'asyncio', 'msgspec', 'httpx'} & set(sys.modules))"
     )
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
-    assert done.stdout == "set()\n"
+    assert done.stdout.splitlines()[-1] == "set()"
 
 
 def test_every_list_of_commands_shows_whole_sentences() -> None:
