@@ -16,10 +16,8 @@ Checked by: tests/host/test_tasks.py
 
 import asyncio
 from collections.abc import AsyncIterator, Coroutine
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any, TypeVar, cast
-
-from ropewalk.host.task_groups import LongLivedTaskGroup
 
 T = TypeVar("T")
 
@@ -34,7 +32,7 @@ async def open_tasks() -> AsyncIterator["Tasks"]:
             try:
                 yield tasks
             except Exception:
-                # Up to Python 3.12 a plain group in the block may have cancelled this task, and not taken it back.
+                # The block has answered the cancellations so far with this error.
                 cancellations = own.cancelling()
                 raise
             # In the block: for an error in here, a group takes back what it cancels its own task with.
@@ -46,14 +44,15 @@ async def open_tasks() -> AsyncIterator["Tasks"]:
     for other in others:
         first.add_note(f"and then: {other!r}")
     if own.cancelling() > cancellations:
-        # A group forgets that others cancelled it while it ended for an error (CPython 116720): who catches the error
-        # and tries again would never end.
+        # The group has cancelled this task again. Left pending, that would interrupt the caller's cleanup.
+        with suppress(asyncio.CancelledError):
+            await asyncio.sleep(0)
         raise asyncio.CancelledError from first
     # Raised out here: within the handler it would lose its own cause, or get the group as its context.
     raise first
 
 
-class Tasks(LongLivedTaskGroup):
+class Tasks(asyncio.TaskGroup):
     """A task group that tracks its running tasks."""
 
     def __init__(self) -> None:
@@ -99,7 +98,7 @@ def fail_future(future: "asyncio.Future[Any] | None", error: Exception) -> None:
 
 
 def shielded(shared: "asyncio.Future[T]") -> "asyncio.Future[T]":
-    """Return a view of a future that its waiter may cancel. `asyncio.shield` of Python 3.14 logs a later error."""
+    """Return a cancellable view of a future. `asyncio.shield` may log a later error (CPython 156321)."""
     if shared.done():
         return shared
     view: asyncio.Future[T] = shared.get_loop().create_future()

@@ -37,7 +37,6 @@ import msgspec
 from ropewalk.core.codec import checksum
 from ropewalk.errors import NotAccepted, OutcomeUnknown
 from ropewalk.host.io_timeouts import IoTimeout, IoTimer
-from ropewalk.host.task_groups import LongLivedTaskGroup
 from ropewalk.net.disconnects import CALLER, ClientConnection
 from ropewalk.net.happy_eyeballs import open_connection
 from ropewalk.net.listener import close_server
@@ -306,7 +305,7 @@ class PeerConnections:
         self._find = find
         self._lines: dict[str, Line] = {}
         self._looks_again_s: dict[str, float] = {}
-        self._tasks: LongLivedTaskGroup | None = None
+        self._tasks: asyncio.TaskGroup | None = None
         self._looking: dict[str, asyncio.Task[None]] = {}
         self._is_closed = False
 
@@ -321,7 +320,7 @@ class PeerConnections:
         may_look = name not in self._looking and not self._is_closed
         if may_look and asyncio.get_running_loop().time() >= self._looks_again_s.get(name, 0.0):
             # Entered by hand, since it ends with `close`. Its tasks raise nothing.
-            self._tasks = self._tasks or await LongLivedTaskGroup().__aenter__()
+            self._tasks = self._tasks or await asyncio.TaskGroup().__aenter__()
             self._looking[name] = self._tasks.create_task(self._look(name))
         return None
 

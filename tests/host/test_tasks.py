@@ -136,6 +136,29 @@ def test_a_cancellation_is_not_forgotten_because_of_an_error_at_the_same_time() 
     asyncio.run(main())
 
 
+def test_a_cancellation_that_comes_with_an_error_does_not_interrupt_the_callers_cleanup() -> None:
+    cleaned = []
+
+    async def cancel_at_the_end(task: asyncio.Task) -> None:
+        try:
+            await asyncio.Event().wait()
+        finally:
+            task.cancel()
+
+    async def main() -> None:
+        try:
+            async with open_tasks() as tasks:
+                tasks.create_task(cancel_at_the_end(asyncio.current_task()))
+                tasks.create_task(fail(Rejected("no")))
+        finally:
+            await asyncio.sleep(0)
+            cleaned.append(True)
+
+    with pytest.raises(asyncio.CancelledError):
+        asyncio.run(main())
+    assert cleaned
+
+
 def test_an_error_of_a_plain_group_in_the_block_is_not_taken_for_a_cancellation() -> None:
     async def main() -> None:
         async with background_tasks(), background_tasks(), asyncio.TaskGroup() as tasks:

@@ -37,7 +37,6 @@ from nats.errors import Error
 
 from ropewalk.core.chain import START
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected, RopewalkError
-from ropewalk.host.task_groups import LongLivedTaskGroup
 from ropewalk.host.tasks import background_tasks
 from ropewalk.net.heartbeat_channel import SendHeartbeat
 from ropewalk.net.rpc import RpcTransport
@@ -218,7 +217,7 @@ class NatsEngine:
         opened = self._opened[service, partition]
         opened.push_async_callback(log.close)
         # In the background: a lost server must not delay the start.
-        checks = await opened.enter_async_context(LongLivedTaskGroup())
+        checks = await opened.enter_async_context(asyncio.TaskGroup())
         for each in (names, second_of(names)) if isinstance(log, NatsFailoverLog) else (names,):
             opened.callback(checks.create_task(warn_of_absent_replicas(connection, each.stream)).cancel)
         folder = replica_folder(self._folder, service, partition)
@@ -430,7 +429,7 @@ class NatsEngine:
 
     async def _start(self, running: Coroutine[object, object, None]) -> None:
         """Run a coroutine in the background until the engine is closed."""
-        tasks = await self._answering.enter_async_context(LongLivedTaskGroup())
+        tasks = await self._answering.enter_async_context(asyncio.TaskGroup())
         self._answering.callback(tasks.create_task(running).cancel)
 
     async def _check(self, monitor: str) -> None:

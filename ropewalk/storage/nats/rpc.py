@@ -17,7 +17,6 @@ from nats.aio.msg import Msg
 from nats.errors import Error
 
 from ropewalk.errors import NotAccepted
-from ropewalk.host.task_groups import LongLivedTaskGroup
 from ropewalk.net.resilience.outcomes import Unreachable
 from ropewalk.net.rpc import GroupKeys, Handler
 from ropewalk.net.rpc_connection import RpcConnection, begin_answer
@@ -97,7 +96,7 @@ class NatsRpcTransport:
     @asynccontextmanager
     async def answering(self, name: str, handler: Handler) -> AsyncIterator[None]:
         """Serve requests for `name` until the block ends, then finish those in progress."""
-        tasks = await LongLivedTaskGroup().__aenter__()
+        tasks = await asyncio.TaskGroup().__aenter__()
 
         async def answer(question: bytes, respond: Callable[[bytes], Awaitable[None]]) -> None:
             try:

@@ -21,7 +21,6 @@ from psycopg.conninfo import make_conninfo
 
 from ropewalk.errors import Damaged, NotAccepted, OutcomeUnknown, Rejected, RopewalkError
 from ropewalk.host.io_timeouts import IoTimer
-from ropewalk.host.task_groups import LongLivedTaskGroup
 from ropewalk.host.tasks import is_set_within
 from ropewalk.storage.ports.checkpoint_archive import StorageFull
 
@@ -135,7 +134,7 @@ class Connections:
         self._used: set[Connection] = set()
         self._room = asyncio.Semaphore(pool_size)
         self._pool_size, self._pending = pool_size, 0
-        self._tasks: LongLivedTaskGroup | None = None
+        self._tasks: asyncio.TaskGroup | None = None
         self._is_closed = asyncio.Event()
 
     @property
@@ -162,7 +161,7 @@ class Connections:
         statement = self.in_schema(statement)
         if self._tasks is None:
             # Entered by hand, since it ends with `close`. Its tasks raise nothing.
-            self._tasks = await LongLivedTaskGroup().__aenter__()
+            self._tasks = await asyncio.TaskGroup().__aenter__()
             self._tasks.create_task(self._close_idle())
         self._pending += 1
         try:

@@ -17,7 +17,6 @@ from typing import Any, Final
 
 from ropewalk.errors import RopewalkError
 from ropewalk.host.io_timeouts import IoTimeout
-from ropewalk.host.task_groups import LongLivedTaskGroup
 from ropewalk.net.rpc import Blocked
 from ropewalk.net.tcp_rpc import Address, Line, Listener, open_line
 from ropewalk.storage.postgresql.connections import Connections
@@ -48,14 +47,14 @@ class FallbackDialer:
         self._on_open = on_open
         self._relay: Relay | None = None
         self._attempts: dict[Address, asyncio.Task[Line | Exception]] = {}
-        self._tasks: LongLivedTaskGroup | None = None
+        self._tasks: asyncio.TaskGroup | None = None
         self._running: set[asyncio.Task[None]] = set()
         self._is_closed = False
 
     async def entered(self, notifications: Notifications) -> str:
         """Start the relay of a new session, and return the name that the session must register."""
         # Entered by hand, since it ends with `close`. Its tasks raise nothing.
-        self._tasks = self._tasks or await LongLivedTaskGroup().__aenter__()
+        self._tasks = self._tasks or await asyncio.TaskGroup().__aenter__()
         relay = self._relay = Relay(self._connections, notifications, self._listener)
         await relay.listen()
         self._start(relay.watch_peers())

@@ -20,7 +20,6 @@ from typing import Final
 
 from ropewalk.core.chain import START, Position
 from ropewalk.errors import RopewalkError
-from ropewalk.host.task_groups import LongLivedTaskGroup
 from ropewalk.storage.postgresql.connections import Connection, Connections, Rows, answered
 
 LOG = logging.getLogger("ropewalk")
@@ -193,7 +192,7 @@ class LeasedRows(MemberRows):
         self._instances: set[str] = set()
         self._turn = asyncio.Lock()
         """Keeps the writes in order. They would also wait for the lease's row, each holding a connection."""
-        self._tasks = LongLivedTaskGroup()
+        self._tasks = asyncio.TaskGroup()
         self._renewing: asyncio.Task[None] | None = None
 
     async def entered(self, connection: Connection, session: int) -> None:

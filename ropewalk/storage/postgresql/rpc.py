@@ -24,7 +24,6 @@ import msgspec
 
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected, RopewalkError
 from ropewalk.host.io_timeouts import IoTimeout
-from ropewalk.host.task_groups import LongLivedTaskGroup
 from ropewalk.net.resilience.outcomes import Unreachable
 from ropewalk.net.rpc import Blocked, GroupKeys, Handler
 from ropewalk.net.rpc_connection import RpcConnection, begin_answer
@@ -183,7 +182,7 @@ class PostgresqlRpcTransport:
     @asynccontextmanager
     async def answering(self, name: str, handler: Handler) -> AsyncIterator[None]:
         """Serve requests for `name` until the block ends, then finish those in progress."""
-        tasks = await LongLivedTaskGroup().__aenter__()
+        tasks = await asyncio.TaskGroup().__aenter__()
         begin = self._begins[name] = partial(begin_answer, name, handler, tasks.create_task)
         try:
             await self._connections.run(_ADD, (self._session, self._address, [name]))

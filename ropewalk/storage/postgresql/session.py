@@ -23,7 +23,6 @@ import psycopg
 
 from ropewalk.core.chain import START, Position
 from ropewalk.errors import RopewalkError
-from ropewalk.host.task_groups import LongLivedTaskGroup
 from ropewalk.storage.postgresql.connections import Connection, Connections, answered, cut
 from ropewalk.storage.postgresql.notifications import Notifications
 
@@ -71,13 +70,13 @@ class Session:
         self._news: dict[int, asyncio.Event] = {}
         self._untold: dict[int, Position] = {}
         self._preparations: dict[int, Callable[[], Awaitable[None]]] = {}
-        self._tasks: LongLivedTaskGroup | None = None
+        self._tasks: asyncio.TaskGroup | None = None
         self._telling: asyncio.Task[None] | None = None
 
     async def start(self) -> None:
         """Start the session, and wait until it is established. Raises RopewalkError on failure."""
         # Entered by hand, since it ends with `close`. Its tasks raise nothing.
-        self._tasks = self._tasks or await LongLivedTaskGroup().__aenter__()
+        self._tasks = self._tasks or await asyncio.TaskGroup().__aenter__()
         began: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._tasks.create_task(self._keep(began))
         await began
