@@ -4,8 +4,6 @@ asyncio's tasks, groups and futures only need a loop to run their callbacks. Thi
 and stops when none is left. So we know exactly when all branches are blocked, and the same results in the same order
 always lead to the same steps. There are no timers and no I/O: using them raises an error that names the alternative.
 
-Inside another loop it must run in a callback, not a task: since Python 3.14 a thread has one current task.
-
 Promise:    after `run`, every branch waits for a future that can only be set from outside.
 Not given:  stopping a function that computes forever without awaiting.
 Checked by: tests/coordination/workflows/test_event_loop.py
@@ -42,11 +40,8 @@ class WorkflowTask(asyncio.Task[Any]):
         self, coroutine: Coroutine[Any, Any, Any], *, number: int, place: str | None, **options: Any
     ) -> None:
         self.place, self._children = place, 0
-        # asyncio adds each task to one weak set for the process, where the equal numbers of all runs would collide.
-        # A weak reference keeps its first hash, so the task still leaves that set.
-        self._number = object.__hash__(self)
-        super().__init__(coroutine, **options)
         self._number = number
+        super().__init__(coroutine, **options)
 
     def __hash__(self) -> int:
         return self._number
@@ -73,6 +68,10 @@ class WorkflowEventLoop:
     def run(self) -> None:
         """Run ready callbacks until none is left. Raises UnavailableInWorkflow if they never stop."""
         outer = asyncio._get_running_loop()
+        # A thread has one current task, and no other can run until that has left.
+        caller = None if outer is None else asyncio.current_task(outer)
+        if caller is not None:
+            asyncio._leave_task(caller.get_loop(), caller)
         asyncio._set_running_loop(self._loop)
         try:
             for _ in range(_CALLS_MAX):
@@ -90,6 +89,8 @@ class WorkflowEventLoop:
                     continue
         finally:
             asyncio._set_running_loop(outer)
+            if caller is not None:
+                asyncio._enter_task(caller.get_loop(), caller)
         self._ready.clear()
         raise UnavailableInWorkflow("The function goes on and on without waiting for a step.")
 

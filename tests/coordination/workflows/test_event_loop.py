@@ -46,6 +46,17 @@ def test_a_task_is_not_compared_with_those_of_other_runs(monkeypatch: pytest.Mon
         each.answer()
 
 
+def test_it_runs_inside_a_task_of_another_loop() -> None:
+    async def main() -> None:
+        asked, caller = Asked(), asyncio.current_task()
+        task = asked.run(asked.ask("a"))
+        asked.answer()
+        assert task.result() == "A"
+        assert asyncio.current_task() is caller
+
+    asyncio.run(main())
+
+
 def test_it_runs_until_every_branch_waits() -> None:
     asked = Asked()
 
