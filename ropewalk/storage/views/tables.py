@@ -94,7 +94,11 @@ class SqliteTables:
         try:
             make_folder(path.parent)
             self._database = sqlite3.connect(path, isolation_level=None)
-            self._database.executescript(_SETUP)
+            try:
+                self._database.executescript(_SETUP)
+            except sqlite3.Error:
+                self._database.close()
+                raise
         except (OSError, sqlite3.Error) as error:
             check_version(path)
             raise Rejected(
