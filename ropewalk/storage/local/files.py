@@ -152,13 +152,6 @@ _FROM_HERE, _EXCHANGE = -100, 2
 _RENAME_SWAP = 2
 """The flag of `renamex_np` in <sys/stdio.h> of macOS."""
 
-_MAP_FIXED = 0x10
-"""MAP_FIXED of <sys/mman.h>."""
-
-_libc_mmap = ctypes.CDLL(None, use_errno=True).mmap
-_libc_mmap.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int, ctypes.c_int, ctypes.c_int, ctypes.c_long)
-_libc_mmap.restype = ctypes.c_void_p
-
 _libc_sync_file_range = getattr(ctypes.CDLL(None), "sync_file_range", None)
 
 _SYNC_FILE_RANGE_WRITE = 2
@@ -356,7 +349,7 @@ class _FileDraft(BlobDraft):
         if not self._size:
             return memoryview(b"")
         with answering(self._path.parent), self._path.open("rb") as file:
-            return memoryview(_mapped(file.fileno(), self._size)).toreadonly()
+            return memoryview(_mapped(file.fileno(), self._size))
 
     def commit(self, name: str) -> None:
         with answering(self._path.parent):
@@ -383,7 +376,7 @@ class _FileBlob(Blob):
     """A mapped file that is verified with `pread`, so that a bad block raises an error instead of a signal."""
 
     def __init__(self, path: Path, file: mmap.mmap, inode: int, checks: Checks) -> None:
-        super().__init__(str(path), memoryview(file).toreadonly(), checks)
+        super().__init__(str(path), memoryview(file), checks)
         self.file = file
         self._path = path
         self._inode = inode
@@ -484,16 +477,8 @@ def _map(path: Path, checks: Checks) -> Blob:
 
 
 def _mapped(descriptor: int, size: int) -> mmap.mmap:
-    """Map a file for reading, without the duplicate of its descriptor that Python before 3.13 always keeps.
-
-    The file replaces the pages of an anonymous map, which Python still unmaps when its last view is gone.
-    """
-    pages = mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE)
-    address = ctypes.addressof(ctypes.c_char.from_buffer(pages))
-    if _libc_mmap(address, size, mmap.PROT_READ, mmap.MAP_SHARED | _MAP_FIXED, descriptor, 0) != address:
-        number = ctypes.get_errno()
-        raise OSError(number, os.strerror(number))
-    return pages
+    """Map a file for reading, without keeping a duplicate of its descriptor."""
+    return mmap.mmap(descriptor, size, access=mmap.ACCESS_READ, trackfd=False)
 
 
 @contextmanager
