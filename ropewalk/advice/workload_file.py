@@ -31,7 +31,6 @@ _KEYS: Final = ("name", *NUMBERS, "needs", "system", "operations")
 _OPERATION_KEYS: Final = ("name", *_FLAGS, "harm")
 _SHOWN_MAX: Final = 60
 _MARK: Final = "here-it-is"
-_PLACE: Final = re.compile(r"at line (\d+), column (\d+)|at end of document")
 _ASSIGNED: Final = re.compile(r"\b(\w+)[\"']?[ \t]*=")
 _BEGUN: Final = re.compile(r"^[ \t]*\[{0,2}[ \t]*[\"']?(\w+)", re.MULTILINE)
 """Matches the key or table name at the start of a line."""
@@ -75,7 +74,7 @@ def read_workload(content: bytes, *, name: str, overrides: Mapping[str, float] |
 
 def _not_toml(text: str, error: Exception) -> str:
     """Describe a TOML syntax error, with its line and the allowed values of the key involved."""
-    place = _failed_at(text, error)
+    place = _failed_at(error)
     if place is None:
         return f"This is not valid TOML: {error}."
     if repeated := _repeated(text, place):
@@ -89,8 +88,6 @@ def _not_toml(text: str, error: Exception) -> str:
     hint = ""
     if line[column : column + 1] == "\u00a0":
         hint = " There is a no-break space at that place. Replace it with an ordinary space."
-    elif column >= len(line) and before.count("{") > before.count("}"):
-        hint = " Write what is between { and } on one line."
     elif keys and (column < len(line) or not before[keys[-1].end() :].strip()):
         # A value that ends with its line is right by itself.
         hint = _allowed(keys[-1][1])
@@ -98,16 +95,9 @@ def _not_toml(text: str, error: Exception) -> str:
     return f"line {number}: {_shortened(line.strip()) or 'This'} is not valid TOML: {error}.{hint}"
 
 
-def _failed_at(text: str, error: Exception) -> int | None:
-    """Return the offset in `text` at which parsing failed, or None if it is unknown."""
-    # Before Python 3.14 an error has its place only in its text.
-    place = _PLACE.search(str(error))
-    if place is None:
-        return None
-    if place[1] is None:
-        return len(text)
-    begin = sum(len(line) + 1 for line in text.split("\n")[: int(place[1]) - 1])
-    return begin + int(place[2]) - 1
+def _failed_at(error: Exception) -> int | None:
+    """Return the offset at which parsing failed, or None if it is unknown."""
+    return error.pos if isinstance(error, tomllib.TOMLDecodeError) else None
 
 
 def _repeated(text: str, place: int) -> re.Match[str] | None:
@@ -124,7 +114,7 @@ def _repeated(text: str, place: int) -> re.Match[str] | None:
         try:
             tomllib.loads(renamed)
         except (tomllib.TOMLDecodeError, RecursionError, ValueError) as error:
-            failed_at = _failed_at(renamed, error)
+            failed_at = _failed_at(error)
             if failed_at is None or failed_at <= place + len(_MARK):
                 continue
         return last

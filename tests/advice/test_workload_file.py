@@ -1,7 +1,5 @@
 """Workload files: what is read, and what an error says."""
 
-import sys
-
 import pytest
 
 from ropewalk.advice.workload import NUMBERS, Workload
@@ -96,9 +94,6 @@ def test_what_is_no_toml_no_text_or_too_long_is_refused() -> None:
         ),
         ("1200", "1,200", 2, "writes_per_s = 1,200 is .* Use a number, 0 or more, .* with commas or units in quotes"),
         ("1200", "1\nserver_used = 40%", 3, "server_used = 40% is .* Use a number from 0 to 1, .* in quotes"),
-        # Python 3.15 reads TOML 1.1, in which an inline table may span lines.
-        *[('look" }', 'look",\n own = true }', 6, "Write what is between { and } on one line")]
-        * (sys.version_info < (3, 15)),
         ("= 1200", "=\u00a01200", 2, "no-break space"),
         ('"Seats"', "Seats", 1, "Use text in quotes"),
         ("true", "yes", 5, "Use true or false"),
