@@ -11,7 +11,7 @@ from types import ModuleType
 _NEW_OBJECTS = 10_000
 """Garbage collection threshold, in new objects.
 
-Imports and requests create many objects and few cycles, so with Python's default of 700, collection takes a tenth of
+Imports and requests create many objects and few cycles, so with Python's default, collection takes a tenth of
 the time.
 """
 

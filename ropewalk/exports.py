@@ -51,5 +51,5 @@ def export_sources(init_file: str) -> dict[str, str]:
     """Return the module from which a package's `__init__.py` imports each name."""
     with open(init_file, encoding="utf-8") as file:
         imports = re.findall(r"^    from ([\w.]+) import (\([^)]*\)|.*)", file.read(), re.MULTILINE)
-    # Not `ast.parse`, which is slower, and in Python 3.11 can raise SystemError if a finalizer or thread parses too.
+    # Not `ast.parse`, which is slower.
     return {name: module for module, names in imports for name in re.findall(r"\w+", names)}

@@ -250,9 +250,7 @@ def _become_command(files: Sequence[int]) -> None:
 
 
 def _exit_code(command: int) -> int:
-    """Wait for a command's end. Its id stays reserved, except on macOS before Python 3.13."""
-    if not hasattr(os, "waitid"):
-        return os.waitstatus_to_exitcode(os.waitpid(command, 0)[1])
+    """Wait for a command's end. Its id stays reserved."""
     ended: Any = os.waitid(os.P_PID, command, os.WEXITED | os.WNOWAIT)
     return ended.si_status if ended.si_code == os.CLD_EXITED else -ended.si_status
 

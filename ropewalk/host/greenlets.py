@@ -60,7 +60,7 @@ class _Tracer:
 def _swap(greenlet: object) -> None:
     loop, task, hooks = _HIDDEN[greenlet]
     old_loop, old_task = asyncio._get_running_loop(), None
-    # Since Python 3.14, the current task belongs to the system thread too.
+    # The current task belongs to the system thread too.
     if old_loop is not None and (old_task := asyncio.current_task()) is not None:
         asyncio._leave_task(old_loop, old_task)
     _HIDDEN[greenlet] = old_loop, old_task, sys.get_asyncgen_hooks()

@@ -10,13 +10,11 @@ Checked by: tests/host/test_time_slices.py, tests/app/state_machine/test_long_qu
 """
 
 import asyncio
-import sys
 from collections.abc import AsyncIterator, Callable, Generator, Iterator
 from contextlib import closing
-from functools import cached_property, partial
+from functools import partial
 from itertools import count
 from time import monotonic, thread_time
-from traceback import walk_stack
 from typing import Final, TypeVar, cast
 from weakref import WeakValueDictionary
 
@@ -69,8 +67,6 @@ class TimeSlices:
 
     def give_way(self, *, is_considerate: bool = False) -> float:
         """Suspend the calling function until its next slice, and return the `clock` at which that ends."""
-        if _is_in_cached_property():
-            return self.clock() + SLICE_S
         slice_s = wait_on_loop(partial(self.pause, is_considerate=is_considerate))
         return self.clock() + slice_s
 
@@ -142,11 +138,3 @@ async def paced(pieces: Iterator[T]) -> AsyncIterator[T]:
         elif slices.clock() >= ends_s:
             await slices.pause()
             ends_s = slices.clock() + SLICE_S
-
-
-def _is_in_cached_property() -> bool:
-    """Return True if this thread holds Python 3.11's lock of a `cached_property`, on which the loop could block."""
-    if sys.version_info >= (3, 12):
-        return False
-    getter = cached_property.__get__.__code__
-    return any(frame.f_code is getter for frame, _ in walk_stack(sys._getframe()))

@@ -44,7 +44,7 @@ _TITLES: Final = {
     416: "Requested Range Not Satisfiable",
     422: "Unprocessable Entity",
 }
-"""The phrases that Python 3.13 has changed. A problem's JSON is the same on every Python."""
+"""The titles that clients know, where `HTTPStatus` has the newer phrases of RFC 9110."""
 
 
 class Problem(Rejected):

@@ -31,9 +31,8 @@ _CHECK_S: Final = 2.0
 _COLLECTS_AT: Final = (1, 10)
 """The checks after the last drop at which to collect. A request or a timer may still hold a replica at first."""
 
-
-_DEFAULT_THRESHOLDS: Final = (700, 2_000)
-"""Python's own threshold for a collection, in new objects, before and since 3.13."""
+_DEFAULT_THRESHOLD: Final = 2_000
+"""Python's own threshold for a collection, in new objects."""
 
 _THRESHOLD: Final = 50_000
 """More objects than a few hundred waiting requests have."""
@@ -47,7 +46,7 @@ def fewer_collections() -> Iterator[None]:
     full ones, which take a seventh of a busy server's time.
     """
     before = gc.get_threshold()[0]
-    if before not in _DEFAULT_THRESHOLDS:
+    if before != _DEFAULT_THRESHOLD:
         yield
         return
     gc.set_threshold(_THRESHOLD)

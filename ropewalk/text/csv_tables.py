@@ -170,7 +170,7 @@ class CsvTable:
             number += len(taken) - 1
 
     def quoted(self, row: CsvRow) -> Sequence[int]:
-        """Return the places of a row's cells that are in quotes. Before Python 3.12, `csv` doesn't tell."""
+        """Return the places of a row's cells that are in quotes. `csv` tells that only of empty ones."""
         return [at for at, quote in enumerate(self._cell.findall(row.text)) if quote] if '"' in row.text else ()
 
     def _checked(self, row: CsvRow, is_verbatim: bool) -> CsvRow:

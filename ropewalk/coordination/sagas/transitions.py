@@ -50,27 +50,13 @@ T = TypeVar("T")
 _S: Final = 10**9
 _DO, _UNDO = "do", "undo"
 
-# Python 3.11 takes ten times as long to find a member of an enum as a name of a module, and a turn needs fifty.
-_WAITING: Final = StepState.WAITING
-_DOING: Final = StepState.DOING
-_PAUSED: Final = StepState.PAUSED
-_LATE: Final = StepState.LATE
-_DONE: Final = StepState.DONE
-_SKIPPED: Final = StepState.SKIPPED
-_REFUSED: Final = StepState.REFUSED
-_UNDOING: Final = StepState.UNDOING
-_UNDO_PAUSED: Final = StepState.UNDO_PAUSED
-_FAILED: Final = StepState.FAILED
-_UNDONE: Final = StepState.UNDONE
-_KEPT: Final = StepState.KEPT
-_RESOLVED: Final = StepState.RESOLVED
-_UNDER_WAY: Final = {_DO: (_DOING, _LATE), _UNDO: (_UNDOING,)}
-_OPEN: Final = (_FAILED, _LATE, _UNDOING, _UNDO_PAUSED)
+_UNDER_WAY: Final = {_DO: (StepState.DOING, StepState.LATE), _UNDO: (StepState.UNDOING,)}
+_OPEN: Final = (StepState.FAILED, StepState.LATE, StepState.UNDOING, StepState.UNDO_PAUSED)
 WERE_DONE: Final = (
-    _DONE, _UNDOING, _UNDO_PAUSED, _FAILED, _UNDONE, _KEPT,
+    StepState.DONE, StepState.UNDOING, StepState.UNDO_PAUSED, StepState.FAILED, StepState.UNDONE, StepState.KEPT,
 )  # fmt: skip
 _HOLDS_UP: Final = (
-    _DOING, _PAUSED, _UNDOING, _UNDO_PAUSED, _FAILED,
+    StepState.DOING, StepState.PAUSED, StepState.UNDOING, StepState.UNDO_PAUSED, StepState.FAILED,
 )  # fmt: skip
 
 
@@ -88,7 +74,7 @@ class Tag(NamedTuple):
     @staticmethod
     def of(id_: str, index: int, step: StepRun) -> "Tag":
         """Return the tag of a step's current attempt."""
-        return Tag(_UNDO if step.state is _UNDOING else _DO, index, step.tries, id_)
+        return Tag(_UNDO if step.state is StepState.UNDOING else _DO, index, step.tries, id_)
 
     @staticmethod
     def parse(text: str) -> "Tag":
@@ -160,17 +146,17 @@ class Turn:
     def be_late(self, index: int, tries: int) -> None:
         """Handle a step's timeout: start compensating if that attempt is still waiting for its reply."""
         step = self._steps[index]
-        if step.state is _DOING and step.tries == tries:
+        if step.state is StepState.DOING and step.tries == tries:
             self.note(step.name, "late")
             self.turn_back(f"{step.name} was not answered in time")
 
     def end_pause(self, index: int, tries: int) -> None:
         """End a step's pause, so that its `do` or `undo` is retried."""
         step = self._steps[index]
-        if step.tries == tries and step.state is _PAUSED:
-            self._set(index, _WAITING)
-        if step.tries == tries and step.state is _UNDO_PAUSED:
-            self._set(index, _DONE)
+        if step.tries == tries and step.state is StepState.PAUSED:
+            self._set(index, StepState.WAITING)
+        if step.tries == tries and step.state is StepState.UNDO_PAUSED:
+            self._set(index, StepState.DONE)
 
     def turn_back(self, why: str) -> None:
         """Start compensating. A step in flight is awaited, so that it can be undone too."""
@@ -179,10 +165,10 @@ class Turn:
         self.run = msgspec.structs.replace(self.run, is_turned_back=True, why=why, ended_ns=None)
         self.note("", "turned_back", detail=why)
         for index, step in enumerate(self._steps):
-            if step.state is _DOING:
-                self._set(index, _LATE)
-            if step.state is _PAUSED:
-                self._set(index, _REFUSED)
+            if step.state is StepState.DOING:
+                self._set(index, StepState.LATE)
+            if step.state is StepState.PAUSED:
+                self._set(index, StepState.REFUSED)
 
     def catch_up(self) -> None:
         """Process the replies that arrived while the definition was missing, if it is available again."""
@@ -196,17 +182,17 @@ class Turn:
     def retry(self) -> None:
         """Reset the failed steps, so that their undo is retried."""
         for index, step in enumerate(self._steps):
-            if step.state is _FAILED:
-                self._set(index, _DONE, retried=0)
+            if step.state is StepState.FAILED:
+                self._set(index, StepState.DONE, retried=0)
 
     @staticmethod
     def is_open(run: Run, step: StepRun) -> bool:
         """Return True if an operator may mark the step as resolved."""
-        return step.state in _OPEN or (run.is_turned_back and bool(run.stuck) and step.state is _DONE)
+        return step.state in _OPEN or (run.is_turned_back and bool(run.stuck) and step.state is StepState.DONE)
 
     def resolve(self, index: int) -> None:
         """Mark an open step as resolved by an operator."""
-        self._set(index, _RESOLVED)
+        self._set(index, StepState.RESOLVED)
 
     def note(self, step: str, what: str, *, detail: str = "", who: str = "") -> None:
         """Add an entry to the saga's history."""
@@ -237,7 +223,7 @@ class Turn:
     def _moves(self) -> bool:
         """Start the next `do` or `undo` and return True; else return False, ending the saga if it is done."""
         is_back = self.run.is_turned_back
-        begins, is_over = (_DONE, _UNDONE) if is_back else (_WAITING, _DONE)
+        begins, is_over = (StepState.DONE, StepState.UNDONE) if is_back else (StepState.WAITING, StepState.DONE)
         for index in reversed(range(len(self._steps))) if is_back else range(len(self._steps)):
             state = self._steps[index].state
             if state is is_over:
@@ -247,7 +233,7 @@ class Turn:
                 return True
             if state in _HOLDS_UP:
                 return False
-        if all(step.state is not _LATE for step in self._steps):
+        if all(step.state is not StepState.LATE for step in self._steps):
             self.run = msgspec.structs.replace(self.run, ended_ns=self._context.now_ns)
             self.note("", self.run.state.value)
         return False
@@ -264,11 +250,11 @@ class Turn:
             return
         match action:
             case None:
-                self._set(index, _SKIPPED if kind == _DO else _KEPT)
+                self._set(index, StepState.SKIPPED if kind == _DO else StepState.KEPT)
             case Publish():
                 self.effects.append(action)
                 self.note(step.name, f"{kind}_published", detail=plain(action.kind))
-                self._set(index, _DONE if kind == _DO else _UNDONE)
+                self._set(index, StepState.DONE if kind == _DO else StepState.UNDONE)
             case Call() | Task():
                 self._ask(index, kind, action)
 
@@ -305,7 +291,7 @@ class Turn:
             asked = Asked(plain(action.kind), encode_value(action.data))
             self.effects.append(Publish(TASK, context.id, TaskName(action.kind, context.id, step.name, tries)))
             self.note(step.name, f"{kind}_asked", detail=_words(action.kind))
-        self._set(index, _DOING if kind == _DO else _UNDOING, tries=tries, asked=asked)
+        self._set(index, StepState.DOING if kind == _DO else StepState.UNDOING, tries=tries, asked=asked)
         if kind == _DO:
             # Releases that noted no programs gave a task as long as a service.
             usual_s = TASK_TIMEOUT_S if isinstance(action, Task) and context.notes_programs else STEP_TIMEOUT_S
@@ -314,18 +300,18 @@ class Turn:
     def _take_done(self, index: int, reply: object) -> None:
         step, defined = self._steps[index], self._defined(index)
         if called("done", step.name, lambda: says(defined.done, reply)):
-            self._set(index, _DONE, reply=read_back(reply), retried=0)
-        elif step.state is _DOING and step.retried < defined.retries:
-            self._pause(index, _PAUSED)
+            self._set(index, StepState.DONE, reply=read_back(reply), retried=0)
+        elif step.state is StepState.DOING and step.retried < defined.retries:
+            self._pause(index, StepState.PAUSED)
         else:
             self._give_up(index, _DO, _words(reply))
 
     def _take_undone(self, index: int, reply: object) -> None:
         step, defined = self._steps[index], self._defined(index)
         if called("undone", step.name, lambda: says(defined.undone, reply)):
-            self._set(index, _UNDONE, why="")
+            self._set(index, StepState.UNDONE, why="")
         elif step.retried < (defined.retries if defined.undo_retries is None else defined.undo_retries):
-            self._pause(index, _UNDO_PAUSED)
+            self._pause(index, StepState.UNDO_PAUSED)
         else:
             self._give_up(index, _UNDO, _words(reply))
 
@@ -338,9 +324,9 @@ class Turn:
     def _give_up(self, index: int, kind: str, why: str) -> None:
         """Give up on a step: a refused `do` starts compensation, and a refused `undo` makes the saga stuck."""
         if kind == _UNDO:
-            self._set(index, _FAILED, why=why)
+            self._set(index, StepState.FAILED, why=why)
             return
-        self._set(index, _REFUSED, why=why)
+        self._set(index, StepState.REFUSED, why=why)
         self.turn_back(f"{self._steps[index].name}: {why}")
 
     def _stuck(self) -> str:
@@ -351,7 +337,7 @@ class Turn:
             return self._context.error
         if self._context.definition is None:
             return stuck_without(self.run)
-        failed = [f"{step.name} is not undone: {step.why}" for step in self._steps if step.state is _FAILED]
+        failed = [f"{step.name} is not undone: {step.why}" for step in self._steps if step.state is StepState.FAILED]
         return failed[-1] if failed else ""
 
     def _defined(self, index: int) -> Step:

@@ -69,7 +69,6 @@ class StepExecutor:
             if own.cancelling() and self.start(asyncio.sleep(0)):
                 while own.uncancel():
                     pass
-                await _settled(own)
 
     def _wake(self) -> None:
         """Have a task take the queued steps: the idle one, or a new one."""
@@ -114,15 +113,6 @@ def is_cancelling() -> bool:
     """Return True if the current task itself is being cancelled, not just something that it awaits."""
     task = asyncio.current_task()
     return task is not None and task.cancelling() > 0
-
-
-async def _settled(own: "asyncio.Task[object]") -> None:
-    """Absorb a withdrawn cancellation, which Python before 3.13 still delivers. Re-raise a newer one."""
-    try:
-        await asyncio.sleep(0)
-    except asyncio.CancelledError:
-        if own.cancelling():
-            raise
 
 
 @coroutine

@@ -456,7 +456,7 @@ def _issued(
         .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(signing.public_key()), critical=False)
     )
     if is_authority:
-        # Python 3.13 and later verify strictly, and refuse an authority without this.
+        # Python verifies strictly, and refuses an authority without this.
         uses = dict.fromkeys(_KEY_USES, False) | {"key_cert_sign": True, "crl_sign": True}
         builder = builder.add_extension(x509.KeyUsage(**uses), critical=True)
     else:

@@ -141,8 +141,6 @@ class CallQueue:
     def __init__(self, bounds: Bounds, *, now_s: Callable[[], float], arrived: asyncio.Event | None = None) -> None:
         self._bounds = bounds
         self._now_s = now_s
-        self._loop: asyncio.AbstractEventLoop | None = None
-        """Kept, because `get_running_loop` makes a system call in Python 3.11."""
         self._waiting: deque[Call] = deque()
         self._in_flight: dict[Call, None] = {}
         self._gone: dict[Call, None] = {}
@@ -204,9 +202,7 @@ class CallQueue:
         self._check_room(len(requests), priority)
         for request in requests:
             vet(request.command)
-        if self._loop is None:
-            self._loop = asyncio.get_running_loop()
-        call = Call(requests, deadline_s=self._now_s() + deadline_s, answers=asyncio.Future(loop=self._loop))
+        call = Call(requests, deadline_s=self._now_s() + deadline_s, answers=asyncio.Future())
         self.offer(call)
         return call
 
@@ -232,7 +228,7 @@ class CallQueue:
             or sum(sizes) > min(bounds.batch_bytes_max, bounds.queue_bytes_max - self._bytes)
         ):
             return None
-        loop = self._loop = self._loop or asyncio.get_running_loop()
+        loop = asyncio.get_running_loop()
         futures: list[asyncio.Future[Answers]] = [loop.create_future() for _ in requests]
         now_s, span, left = self._now_s(), trace.get_current_span(), self._left
         for request, connection, answers, size in zip(requests, connections, futures, sizes, strict=True):

@@ -172,7 +172,7 @@ class InvertedIndex:
 
     def _connected(self) -> sqlite3.Connection:
         connection = sqlite3.connect(self._where, isolation_level=None, check_same_thread=False)
-        # An index that is dropped without `close` ends when it is collected; Python 3.13 would warn of that.
+        # An index that is dropped without `close` ends when it is collected; Python would warn of that.
         weakref.finalize(self, connection.close)
         return connection
 

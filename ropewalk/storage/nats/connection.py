@@ -419,8 +419,7 @@ async def check_syncs(monitor: str, security: Security | None = None) -> None:
 def heeding_cancellation() -> Iterator[None]:
     """Raise CancelledError after the block if the NATS client swallowed this task's cancellation.
 
-    The client uses `asyncio.wait_for`, which in Python 3.11 drops a cancellation that coincides with the response. A
-    task that sends requests in a loop would then run forever.
+    The client does so while it waits for a flush. A task that sends requests in a loop would then run forever.
     """
     own = cast("asyncio.Task[object]", asyncio.current_task())
     cancellations = own.cancelling()

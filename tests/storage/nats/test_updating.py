@@ -56,8 +56,6 @@ def add(url: str, key: str) -> int:
 
 def test_the_first_release_is_replaced_but_not_joined(three_servers: LocalServers, tmp_path: Path) -> None:
     with tarfile.open(Path(__file__).with_name("first-release.tar.xz")) as release:
-        # Python has filters from 3.11.4 on.
-        release.extraction_filter = getattr(tarfile, "data_filter", None)
         release.extractall(tmp_path / "first")
     (tmp_path / "visiting.py").write_text(SERVICE)
 

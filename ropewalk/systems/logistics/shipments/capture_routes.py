@@ -47,10 +47,7 @@ CONTEXT: Final = "https://ref.gs1.org/standards/epcis/epcis-context.jsonld"
 """The URL of GS1's JSON-LD context, which defines the EPCIS vocabulary."""
 
 _DEPTH_MAX: Final = 500
-"""The maximum nesting depth of a document: about where Python 3.11 reaches its recursion limit.
-
-Later versions go deeper, and must not accept more.
-"""
+"""The maximum nesting depth of a document. Python's parser alone would go as deep as its stack allows."""
 
 _GS1_CONTEXTS: Final = ("https://ref.gs1.org/standards/epcis/", "https://gs1.github.io/EPCIS/")
 _ON_ERROR: Final = "GS1-Capture-Error-Behaviour"
