@@ -63,7 +63,7 @@ from ropewalk.core.machine import (
 )
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.core.restores import deadline_time_ns
-from ropewalk.core.round_trip import ANYTHING, FLAT_BYTES, LEVELS_LEFT, UNREADABLE, UNWRITABLE
+from ropewalk.core.round_trip import UNREADABLE, UNWRITABLE, check_nesting
 from ropewalk.core.schema_fingerprint import fields_of, fingerprint, module_of
 from ropewalk.errors import (
     Bug,
@@ -299,8 +299,7 @@ class KeyedMachine(Generic[V, C, Q]):
         """Raise Rejected if a command can't be decoded, or the service's `vet` refuses it."""
         try:
             decoded = self._commands.decode(command)
-            if len(command) > FLAT_BYTES:
-                ANYTHING.decode(LEVELS_LEFT + LEVELS_LEFT + command)
+            check_nesting(command)
         except UNREADABLE as error:
             raise Rejected(f"{self.name} can't read this command: {error}") from error
         self._vet(decoded)

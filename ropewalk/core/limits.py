@@ -12,6 +12,9 @@ from ropewalk.errors import invariant
 COMMAND_BYTES_MAX: Final = 1_048_576 + 4_096
 """Maximum size of one command. The largest common one is 8,190 transfers of 128 bytes."""
 
+COMMAND_NESTING_MAX: Final = 900
+"""Levels of lists, maps and structs in a service's command. Python's own recursion ends at 1,000."""
+
 BATCH_BYTES_MAX: Final = 2 * COMMAND_BYTES_MAX
 """Maximum total size of the commands in one record. Disks reach their full rate at about 1 MiB."""
 

@@ -10,7 +10,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from ropewalk import Applied, Entry
-from ropewalk.core.limits import BATCH_BYTES_MAX, COMMAND_BYTES_MAX
+from ropewalk.core.limits import BATCH_BYTES_MAX, COMMAND_BYTES_MAX, COMMAND_NESTING_MAX
 from ropewalk.errors import OutcomeUnknown, Rejected, RopewalkError
 from ropewalk.http.requests import check_query, json_response
 from ropewalk.runtime.node.node import Node
@@ -204,15 +204,16 @@ def test_what_is_nested_too_deep_is_refused_before_it_is_written_however_deep_it
         return Applied("noted", {"note": entry.command.text})
 
     notes = Service.keyed("notes", commands=Note, value=object, reply=str, apply=apply)
-    limit = sys.getrecursionlimit()
 
     async def story(client: httpx.AsyncClient) -> None:
-        statuses = []
-        for depth in range(limit - 300, limit):
-            noted = await client.post("/commands/Note", content=b'{"text":' + b"[" * depth + b"]" * depth + b"}")
-            statuses.append(noted.status_code)
-        assert statuses == sorted(statuses, key=(200, 422, 400).index), "noted, then not"
-        assert statuses[0] == 200
+        async def status_at(depth: int) -> int:
+            body = b'{"text":' + b"[" * (depth - 1) + b"]" * (depth - 1) + b"}"
+            return (await client.post("/commands/Note", content=body)).status_code
+
+        assert await status_at(COMMAND_NESTING_MAX) == 200
+        # With a stack of 8 MB, msgspec's own limit is near 25,000.
+        for depth in (COMMAND_NESTING_MAX + 1, 5_000, *range(24_000, 27_000, 100), 100_000):
+            assert await status_at(depth) in (400, 422), depth
         assert (await client.get("/health")).status_code == 200
 
     ask(story, notes)
