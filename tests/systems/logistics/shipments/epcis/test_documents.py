@@ -121,6 +121,11 @@ def test_times_are_read_to_the_microsecond_and_written_in_utc() -> None:
     assert text_of(time_us("1969-12-31T23:59:59-01:00")) == "1970-01-01T00:59:59Z"
 
 
+def test_the_hour_24_is_refused_as_in_rfc_3339() -> None:
+    with pytest.raises(ValueError, match="is no time"):
+        time_us("2023-01-11T24:00:00Z")
+
+
 def test_a_word_means_the_same_in_all_its_spellings() -> None:
     spellings = ["shipping", "https://ref.gs1.org/cbv/BizStep-shipping", "cbv:BizStep-shipping"]
     assert [STEPS.word_of(each) for each in spellings] == ["shipping"] * 3
