@@ -10,9 +10,18 @@ from pathlib import Path
 from typing import IO
 
 
+def exists(path: Path) -> bool:
+    """Return True if a path exists. Raises OSError if that is unknown, where `Path.exists` would return False."""
+    try:
+        path.stat()
+    except (FileNotFoundError, NotADirectoryError):
+        return False
+    return True
+
+
 def make_folder(folder: Path) -> None:
     """Create a data folder and its missing parents, for their owner only. Existing folders keep their mode."""
-    for missing in reversed([each for each in (folder, *folder.parents) if not each.exists()]):
+    for missing in reversed([each for each in (folder, *folder.parents) if not exists(each)]):
         missing.mkdir(mode=0o700, exist_ok=True)
         # A new folder is lost with the power until the one that holds it is synced.
         sync_path(missing.parent)

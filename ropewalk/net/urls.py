@@ -6,6 +6,7 @@ Checked by: tests/net/test_urls.py
 import re
 from ipaddress import ip_address
 from typing import Final
+from urllib.parse import SplitResult, urlsplit
 
 _QUERY: Final = re.compile(r"\?(?=\w+=)|$")
 """Matches the start of a URL's query. Any other question mark may be part of an unescaped password."""
@@ -33,6 +34,13 @@ def without_password(url: str) -> str:
 def without_credentials(url: str) -> str:
     """Return a valid URL without its user, password and query, so that others may be given it."""
     return re.sub(r"^([^/]*//)[^/?#]*@", r"\1", url).partition("?")[0]
+
+
+def split_servers_url(url: str) -> SplitResult:
+    """Split a URL that may list several servers. `urlsplit` refuses a list with an IPv6 address after a name."""
+    if (found := re.match(r"[^:/?#]*://([^/?#]*,[^/?#]*)", url)) is None:
+        return urlsplit(url)
+    return urlsplit(f"{url[: found.start(1)]}servers{url[found.end(1) :]}")._replace(netloc=found[1])
 
 
 def is_local_host(host: str) -> bool:

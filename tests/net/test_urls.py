@@ -8,7 +8,7 @@ import pytest
 from ropewalk.errors import Rejected
 from ropewalk.http.clients.transport import check_url
 from ropewalk.net.mqtt.subscriber import MqttServer
-from ropewalk.net.urls import without_password
+from ropewalk.net.urls import split_servers_url, without_password
 from ropewalk.storage.caches.urls import open_cache
 from ropewalk.storage.urls import open_engine
 
@@ -53,3 +53,8 @@ def test_the_refusal_of_an_unescaped_nats_password_shows_no_part_of_it(start: st
         open_engine(f"nats://ada:{start}{rest}@127.0.0.1")
     assert "secret" not in str(refusal.value)
     assert start not in str(refusal.value)
+
+
+@pytest.mark.parametrize("servers", ["a:1,[::1]:2", "[::1],[::2]", "u:p@[::1]:1,u:p@b", "a"])
+def test_a_list_of_servers_may_mix_names_and_ipv6_addresses(servers: str) -> None:
+    assert split_servers_url(f"nats://{servers}/0?monitor=a,b") == ("nats", servers, "/0", "monitor=a,b", "")

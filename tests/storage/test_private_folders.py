@@ -1,6 +1,7 @@
 """New data folders are private, and existing ones keep their mode."""
 
 import asyncio
+import errno
 import os
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -8,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from ropewalk import open_engine, open_node
+from ropewalk.runtime.node.system_services import has_system_service
 from ropewalk.storage.local.files import FileSegmentStore, FolderLock
 from ropewalk.systems.payments.cards.tokens import open_key
 from tests.runtime.served import Add, counters
@@ -44,3 +46,19 @@ def test_only_folders_that_are_created_are_private(tmp_path: Path, use: Callable
     existing.mkdir(0o750)
     use(existing)
     assert existing.stat().st_mode & 0o777 == 0o750
+
+
+def test_data_that_the_disk_fails_to_look_up_is_not_taken_for_missing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    engine, stat = open_engine(f"sqlite:{tmp_path}"), os.stat
+
+    def failing(path, **options):
+        if path == tmp_path / "access":
+            raise OSError(errno.EIO, os.strerror(errno.EIO))
+        return stat(path, **options)
+
+    assert not asyncio.run(has_system_service("access", engine, folder="access"))
+    monkeypatch.setattr(os, "stat", failing)
+    with pytest.raises(OSError, match="Input/output error"):
+        asyncio.run(has_system_service("access", engine, folder="access"))

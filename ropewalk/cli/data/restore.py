@@ -35,6 +35,7 @@ from ropewalk.console.backup import restore_console
 from ropewalk.core.codec import checksum
 from ropewalk.core.limits import PARTITIONS_MAX
 from ropewalk.errors import RopewalkError, reason_of, sentence
+from ropewalk.host.folders import exists
 from ropewalk.host.system import now_ns
 from ropewalk.net.urls import without_password
 from ropewalk.runtime.archive.layout import format_time
@@ -283,7 +284,7 @@ async def _restore(
         undo = running.enter_context(ExitStack())
         if url is None or url.startswith(_SQLITE):
             folder = folder if url is None else Path(url.removeprefix(_SQLITE))
-            undo.callback(_take_back, folder, set(folder.iterdir()) if folder.exists() else None)
+            undo.callback(_take_back, folder, set(folder.iterdir()) if exists(folder) else None)
         if url is None:
             url = await running.enter_async_context(engine_in(folder, nodes or 0))
         # The second engine reads the snapshots that the first has written.
@@ -351,12 +352,12 @@ async def _prepare(hold: Hold | None, replacement: Replacement | None, engine: E
 
 def _take_back(folder: Path, had: set[Path] | None) -> None:
     """Remove a folder's entries that are not in `had`, and the folder itself if `had` is None."""
-    for path in set(folder.iterdir()).difference(had or ()) if folder.exists() else ():
+    for path in set(folder.iterdir()).difference(had or ()) if exists(folder) else ():
         if path.is_dir():
             shutil.rmtree(path)
         else:
             path.unlink()
-    if had is None and folder.exists():
+    if had is None and exists(folder):
         folder.rmdir()
 
 

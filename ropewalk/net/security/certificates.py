@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Final, cast
 import msgspec
 
 from ropewalk.errors import Rejected
-from ropewalk.host.folders import make_folder, write_private
+from ropewalk.host.folders import exists, make_folder, write_private
 
 if TYPE_CHECKING:
     from cryptography import x509
@@ -327,7 +327,7 @@ def create_certificates(folder: Path, names: Sequence[str], *, is_archive: bool 
 
     with _written_to(folder):
         make_folder(folder)
-        if not (folder / KEY_FILE).exists() and not (folder / ACCESS_KEY_FILE).exists():
+        if not exists(folder / KEY_FILE) and not exists(folder / ACCESS_KEY_FILE):
             _create_authority(folder)
         authority = _authority_in(folder)
         files = []
@@ -369,7 +369,7 @@ def revoke_certificates(folder: Path, names: Sequence[str]) -> Path:
             .next_update(now + _VALID)
         )
         revoked = {each.serial_number: now for each in issued if _name_of(each) in names}
-        if file.exists():
+        if exists(file):
             before = x509.load_pem_x509_crl(file.read_bytes())
             number += before.extensions.get_extension_for_class(x509.CRLNumber).value.crl_number
             revoked |= {each.serial_number: each.revocation_date_utc for each in before}
@@ -404,7 +404,7 @@ def _create_authority(folder: Path) -> None:
 def _authority_in(folder: Path) -> Authority:
     """Return a folder's authority. It may be that of `ropewalk access init`."""
     for name in (KEY_FILE, ACCESS_KEY_FILE):
-        if (folder / name).exists():
+        if exists(folder / name):
             return Authority.parse((folder / name).read_bytes())
     raise Rejected(f"{folder} has no {KEY_FILE}. Use the folder in which the certificates were created.")
 
@@ -417,7 +417,7 @@ def _issued_in(folder: Path) -> "list[x509.Certificate]":
 def _certificates_in(file: Path) -> "list[x509.Certificate]":
     from cryptography import x509
 
-    return x509.load_pem_x509_certificates(file.read_bytes()) if file.exists() else []
+    return x509.load_pem_x509_certificates(file.read_bytes()) if exists(file) else []
 
 
 def _named(name: str, *, unit: str = "") -> "x509.Name":

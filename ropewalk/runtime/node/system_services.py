@@ -8,6 +8,7 @@ Checked by: tests/console/test_cluster_pages.py, tests/access/test_revocation.py
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 
+from ropewalk.host.folders import exists
 from ropewalk.runtime.node.node import Node, open_nodes
 from ropewalk.runtime.replicas.worker import Worker
 from ropewalk.runtime.service.service import Service
@@ -36,5 +37,5 @@ async def open_system_service(
 async def has_system_service(name: str, engine: Engine, *, folder: str) -> bool:
     """Return True if a system service has ever run on an engine's data. It need not be open."""
     if isinstance(engine, SqliteEngine):
-        return (engine.folder / folder).exists()
+        return exists(engine.folder / folder)
     return isinstance(engine, InspectableEngine) and await engine.has_records(name, 0)

@@ -20,7 +20,7 @@ from urllib.parse import SplitResult, unquote, urlsplit
 
 from ropewalk.errors import Rejected
 from ropewalk.host.tasks import background_tasks
-from ropewalk.net.urls import without_password
+from ropewalk.net.urls import split_servers_url, without_password
 from ropewalk.storage.caches.connection import CacheServer
 from ropewalk.storage.caches.memcached import Memcached
 from ropewalk.storage.caches.memory import MemoryCache
@@ -59,7 +59,7 @@ async def open_cache(url: str = MEMORY, *, wait_s: float = WAIT_S) -> AsyncItera
 def _server_at(url: str, *, wait_s: float) -> "CacheServer | RedisCache":
     address = None
     with suppress(ValueError):
-        parts = urlsplit(url)
+        parts = split_servers_url(url) if "+" in url.partition(":")[0] else urlsplit(url)
         path = parts.path.strip("/")
         if parts.scheme == "memcached" and not path:
             return CacheServer(*_host_and_port(parts, _MEMCACHED_PORT), Memcached(), wait_s=wait_s)

@@ -26,7 +26,7 @@ from msgspec.structs import replace
 
 from ropewalk.errors import Damaged, NotAccepted, OutcomeUnknown
 from ropewalk.host.file_origin import FileOrigin, origin_of
-from ropewalk.host.folders import sync_path, write_private
+from ropewalk.host.folders import exists, sync_path, write_private
 from ropewalk.host.system import now_ns, random_bytes
 from ropewalk.storage.local.files import usable
 
@@ -157,13 +157,13 @@ class FolderRegister:
 
     def _read(self) -> bytes:
         file = self._folder / RECORD_FILE
-        return file.read_bytes() if file.exists() else b""
+        return file.read_bytes() if exists(file) else b""
 
     def origin(self) -> FileOrigin:
         """Return the origin of the folder's file origin.txt, which is created if it is missing."""
         file = self._folder / _ORIGIN_FILE
         with usable(self._folder):
-            if not file.exists():
+            if not exists(file):
                 # Without content, it needs no free space.
                 file.touch()
                 sync_path(file)

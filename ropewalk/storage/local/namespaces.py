@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from ropewalk.errors import NotAccepted, Rejected
+from ropewalk.host.folders import exists
 from ropewalk.storage.local.files import FolderLock, usable, write_durably
 
 LOG = logging.getLogger("ropewalk")
@@ -55,7 +56,7 @@ def lock_folder(folder: Path, namespace: str | None) -> FolderLock:
 
 def _bind(folder: Path, namespace: str | None) -> None:
     file = folder / _FILE
-    stored = (file.read_text(errors="replace").strip() if file.exists() else "") or None
+    stored = (file.read_text(errors="replace").strip() if exists(file) else "") or None
     if stored == namespace:
         return
     if _has_data(folder):

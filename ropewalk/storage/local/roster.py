@@ -11,6 +11,7 @@ from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 from typing import Final, Protocol, runtime_checkable
 
+from ropewalk.host.folders import exists
 from ropewalk.storage.local.descriptors import DESCRIPTORS
 from ropewalk.storage.local.files import usable
 
@@ -81,6 +82,6 @@ def delete_replica_folder(folder: Path) -> None:
     DESCRIPTORS.close_under(str(folder.resolve()))
     with usable(folder.parent):
         shutil.rmtree(dropped, ignore_errors=True)
-        if folder.exists():
+        if exists(folder):
             folder.rename(dropped)
             shutil.rmtree(dropped)

@@ -19,6 +19,7 @@ from typing import TypeVar
 from ropewalk.core.chain import NO_CHECKSUM, START, Position
 from ropewalk.core.codec import checksum
 from ropewalk.errors import Damaged, NotAccepted, OutcomeUnknown, Rejected, RopewalkError, invariant
+from ropewalk.host.folders import exists
 from ropewalk.host.threads import WorkThread
 from ropewalk.storage.local.files import FileSegmentStore, FileSnapshots, FolderLock, usable
 from ropewalk.storage.local.identity import FolderRegister
@@ -67,7 +68,7 @@ class SqliteLog:
         """The log thread's own copy of `_newest`, which may be ahead."""
         with usable(path.parent):
             self._database = self._open()
-            self._files = {str(each): each.stat().st_ino for each in (path, _wal_of(path)) if each.exists()}
+            self._files = {str(each): each.stat().st_ino for each in (path, _wal_of(path)) if exists(each)}
         self._thread = WorkThread(f"log {path.name}")
 
     async def append(self, payload: bytes) -> Position:

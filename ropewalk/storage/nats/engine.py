@@ -37,9 +37,11 @@ from nats.errors import Error
 
 from ropewalk.core.chain import START
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected, RopewalkError
+from ropewalk.host.folders import exists
 from ropewalk.host.tasks import background_tasks
 from ropewalk.net.heartbeat_channel import SendHeartbeat
 from ropewalk.net.rpc import RpcTransport
+from ropewalk.net.urls import split_servers_url
 from ropewalk.storage.local.files import FileSegmentStore, FileSnapshots
 from ropewalk.storage.local.namespaces import FirstStart, lock_folder, nats_prefix
 from ropewalk.storage.local.roster import delete_replica_folder, replica_folder
@@ -282,7 +284,7 @@ class NatsEngine:
 
     def has_replica(self, service: str, partition: int) -> bool:
         """Return True if this node has opened a partition, and not dropped it since."""
-        return replica_folder(self._folder, service, partition).exists()
+        return exists(replica_folder(self._folder, service, partition))
 
     async def drop_replica(self, service: str, partition: int) -> None:
         """Close a partition's storage, release this node's hold on its log, and delete its local files."""
@@ -508,7 +510,7 @@ async def _patiently(act: Callable[[], Awaitable[T]]) -> T:
 def open_nats(url: str) -> NatsEngine:
     """Return the engine for a URL. Raises Rejected if the URL is invalid."""
     try:
-        split = urlsplit(url)
+        split = split_servers_url(url)
     except ValueError:
         raise Rejected(_UNREADABLE) from None
     given = dict(parse_qsl(split.query, keep_blank_values=True))

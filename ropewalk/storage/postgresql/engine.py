@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from ropewalk.core.chain import START, Position
+from ropewalk.host.folders import exists
 from ropewalk.net.heartbeat_channel import SendHeartbeat
 from ropewalk.net.rpc import RpcTransport
 from ropewalk.storage.local.files import FileSegmentStore, FileSnapshots
@@ -204,7 +205,7 @@ class PostgresqlEngine:
 
     def has_replica(self, service: str, partition: int) -> bool:
         """Return True if this node has opened a partition, and not dropped it since."""
-        return replica_folder(self._folder, service, partition).exists()
+        return exists(replica_folder(self._folder, service, partition))
 
     async def drop_replica(self, service: str, partition: int) -> None:
         """Close a partition's storage, release this node's hold on its log, and delete its local files."""

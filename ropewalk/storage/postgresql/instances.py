@@ -27,6 +27,7 @@ from typing import Final, NamedTuple
 from urllib.parse import parse_qsl
 
 from ropewalk.errors import Rejected
+from ropewalk.host.folders import exists
 from ropewalk.storage.local.files import usable
 from ropewalk.storage.postgresql import FOLDER
 
@@ -83,7 +84,7 @@ def open_instance(parent: Path, key: str | None, name_prefix: str | None) -> Ite
             _delete_unheld(folder.parent)
             folder.mkdir(mode=0o700, exist_ok=True)
             fcntl.flock(stack.enter_context(_opened(folder)), fcntl.LOCK_SH)
-            if not name_file.exists():
+            if not exists(name_file):
                 name_file.write_text(_new_name(name_prefix))
             name = name_file.read_text()
         yield Instance(name, folder)
@@ -113,7 +114,7 @@ def move_kept(folder: Path) -> None:
 
 
 def _move_if_marked(folder: Path) -> None:
-    if not (folder / _KEEP_FILE).exists():
+    if not exists(folder / _KEEP_FILE):
         return
     target = kept_folder(folder)
     target.mkdir(mode=0o700, parents=True, exist_ok=True)
