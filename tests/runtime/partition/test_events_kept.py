@@ -19,7 +19,7 @@ from ropewalk.runtime.service.handles import ServiceHandle
 from ropewalk.storage.indexes.event_history import EventsKept, feed_with
 from ropewalk.storage.local.memory import MemoryEngine, MemorySegmentStore
 from ropewalk.storage.local.shared_memory import CommonLog, SharedMemory
-from ropewalk.storage.local.sqlite import SqliteEngine
+from ropewalk.storage.local.sqlite import SqliteEngine, open_folder
 from ropewalk.testing.virtual_time import run_virtual
 from tests.runtime.backups.test_backup import back_up, restored
 from tests.waiting import until
@@ -120,7 +120,8 @@ def test_a_split_leaves_them_where_they_are(tmp_path: Path) -> None:
         whole, divided = SqliteEngine(tmp_path / "whole"), SqliteEngine(tmp_path / "divided")
         async with open_node(teller(), whole, bounds=SNAPSHOTS) as node:
             await tell(node, range(COUNT))
-        await split(teller(), SqliteEngine(tmp_path / "whole"), divided, partitions=2, on_part=lambda _: None)
+        async with open_folder(tmp_path / "whole") as source:
+            await split(teller(), source, divided, partitions=2, on_part=lambda _: None)
         async with open_node(teller(2), divided) as node:
             assert (await told(node, 0), await told(node, 1)) == ([*range(COUNT)], [])
 
