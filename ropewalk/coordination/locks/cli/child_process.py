@@ -51,7 +51,7 @@ async def run_command(command: Sequence[str], environment: Mapping[str, str]) ->
 class _Group:
     """The process group of a command and its children.
 
-    It reaps the command itself. To see only its stops beside asyncio takes `os.waitid`, which macOS may lack.
+    It reaps the command itself. asyncio would not report its stops.
     """
 
     def __init__(self, process: Popen[bytes]) -> None:
