@@ -43,7 +43,7 @@ from ropewalk.core.partition import Partition
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import described
 from ropewalk.runtime.determinism.purity import ADVICE, PurityCheck, Violation, repr_of
-from ropewalk.runtime.determinism.shifted_clocks import SHIFT_S, shifted_clocks
+from ropewalk.runtime.determinism.shifted_clocks import SHIFT_S, make_today_shiftable, shifted_clocks
 from ropewalk.runtime.service.extensions import Definition
 from ropewalk.runtime.service.service import Service
 from ropewalk.runtime.service.service_loader import Origin, make_again, origin_of
@@ -267,7 +267,7 @@ def _shown(encoded: bytes | Failure | None) -> str:
         return encoded.error
     try:
         shown = repr(msgspec.msgpack.decode(encoded))
-    except (msgspec.DecodeError, ValueError):
+    except msgspec.DecodeError, ValueError:
         shown = encoded.hex()
     return shown if len(shown) <= _SHOWN_CHARS else f"{shown[:_SHOWN_CHARS]}…"
 
@@ -329,7 +329,7 @@ class _Process:
         try:
             _write(self._process.stdin, message)
             return _read(self._process.stdout)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return b""
 
 
@@ -369,6 +369,7 @@ def answer_parent() -> None:
     os.dup2(nowhere, 0)
     os.dup2(nowhere, 1)
     origin = msgspec.msgpack.decode(_read(asked), type=Origin)
+    make_today_shiftable()
     service = make_again(origin)
     if isinstance(service, str):
         _write(answered, encode_value(_Loaded(service)))

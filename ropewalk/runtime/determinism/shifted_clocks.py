@@ -15,6 +15,7 @@ import gc
 import logging
 import threading
 import time
+import uuid
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from datetime import date, datetime, timedelta
@@ -34,6 +35,8 @@ _LOCK: Final = threading.RLock()
 _TIME: Final[dict[str, Any]] = dict(vars(time))
 _DATETIME: Final[dict[str, Any]] = dict(vars(datetime))
 _HANDLE: Final = logging.Logger.handle
+_UUID_TIMES: Final = ("_last_timestamp", "_last_timestamp_v6", "_last_timestamp_v7")
+"""The variables by which `uuid` keeps its times rising. After a shift, all later ids would lie in the future."""
 
 
 @contextmanager
@@ -42,6 +45,7 @@ def shifted_clocks(shift_s: int, namespaces: Iterable[dict[str, Any]] = ()) -> I
     replacements = [*_REPLACEMENTS, *(each for namespace in namespaces for each in _aliases_in(namespace))]
     with _LOCK:
         originals = [(namespace, name, namespace[name]) for namespace, name, _ in replacements]
+        originals += [(vars(uuid), name, vars(uuid)[name]) for name in _UUID_TIMES]
         before_s, _SHIFT.seconds = _SHIFT.seconds, shift_s
         try:
             _install(replacements)
@@ -49,6 +53,11 @@ def shifted_clocks(shift_s: int, namespaces: Iterable[dict[str, Any]] = ()) -> I
         finally:
             _install(originals)
             _SHIFT.seconds = before_s
+
+
+def make_today_shiftable() -> None:
+    """Let later references to `date.today`, as in a `default_factory`, follow a shift. It reads the clock in C."""
+    _install([(_attributes_of(date), "today", _OF_DATES["today"])])
 
 
 def _aliases_in(namespace: dict[str, Any]) -> Iterator[tuple[dict[str, Any], str, object]]:

@@ -18,6 +18,7 @@ from ropewalk.core.partition import Partition
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import NotDeterministic, OutcomeUnknown
 from ropewalk.runtime.determinism.determinism_check import DeterminismChecker, Difference
+from ropewalk.runtime.partition.leader import NotLeading
 from ropewalk.runtime.service.service_loader import origin_of
 from ropewalk.storage.local.memory import MemorySegmentStore
 from tests import patient_httpx as httpx
@@ -201,7 +202,8 @@ def test_a_difference_of_a_service_beside_an_app_stops_the_node():
     async def main(service) -> None:
         async with App("shop").open("memory:", together=[service], check=True) as node:
             for buyer in BUYERS:
-                with suppress(OutcomeUnknown):
+                # A quick second process stops the partition before the last call.
+                with suppress(OutcomeUnknown, NotLeading):
                     await node.companions["hall"].call(Come(buyer))
 
     asyncio.run(main(hall.sound))

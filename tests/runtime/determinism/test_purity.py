@@ -150,3 +150,10 @@ def test_clocks_are_shifted_in_one_thread_and_only_for_a_block() -> None:
         assert max(other_thread.submit(years).result()) <= first_year + 1
     assert max(years()) <= first_year + 1
     assert time.time is original
+
+
+def test_ids_after_a_shift_have_the_true_time() -> None:
+    with shifted_clocks(SHIFT_S):
+        shifted = uuid.uuid7(), uuid.uuid6()
+    assert uuid.uuid7().time < shifted[0].time
+    assert uuid.uuid6().time < shifted[1].time
