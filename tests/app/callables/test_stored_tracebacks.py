@@ -1,7 +1,7 @@
 """A failed attempt stores whole frames, and the user's before any others."""
 
 import re
-import runpy
+from importlib.util import module_from_spec, spec_from_file_location
 
 import pytest
 
@@ -14,7 +14,9 @@ FRAME = r'\n  File ".*", line \d+, in \w+(\n    .*)+'
 def loaded(file, source):
     file.parent.mkdir(parents=True, exist_ok=True)
     file.write_text(source)
-    return runpy.run_path(str(file))
+    spec = spec_from_file_location(file.stem, file)
+    spec.loader.exec_module(module := module_from_spec(spec))
+    return vars(module)
 
 
 @pytest.mark.parametrize("folder", ["a", "é " * 50, "/".join(["long" * 50] * 12), "site-packages"], ids=len)
