@@ -22,6 +22,7 @@ from ropewalk.app.database.messages import Call
 from ropewalk.app.errors import AppUsageError, Refuse, line_of
 from ropewalk.coordination.jobs.messages import ITEMS, AppendItems, GetItems, ItemPage, Reply
 from ropewalk.core.refusals import Refused
+from ropewalk.core.signatures import return_annotation
 from ropewalk.errors import NotAccepted
 from ropewalk.host.tasks import open_tasks
 from ropewalk.runtime.service.handles import ServiceHandle
@@ -54,7 +55,7 @@ def is_generator(function: Callable[..., Any]) -> bool:
     """Return True if a function yields. One that a decorator has wrapped counts only if it declares an iterator."""
     if _yields(function):
         return True
-    declared = str(getattr(function, "__annotations__", {}).get("return")).partition("[")[0]
+    declared = str(return_annotation(function)).partition("[")[0]
     return _yields(inspect.unwrap(function)) and declared.endswith(tuple(each.__name__ for each in _ITERATORS))
 
 

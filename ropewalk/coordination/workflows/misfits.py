@@ -3,7 +3,6 @@
 Checked by: tests/coordination/workflows/test_cli.py
 """
 
-import inspect
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from decimal import Decimal
@@ -12,6 +11,7 @@ from typing import Final
 from ropewalk.coordination.workflows.flow import Call, Do
 from ropewalk.coordination.workflows.replay import Workflow, replayed
 from ropewalk.coordination.workflows.state import Entry
+from ropewalk.core.signatures import signature_of
 
 _WARNINGS_MAX: Final = 20
 
@@ -54,8 +54,8 @@ def _shown_arguments(step: Do, is_private: Callable[[str], bool]) -> Iterator[st
     """Yield the text of each argument. One without a known name counts as private."""
     function = step.function.source if isinstance(step.function, Call) else step.function
     try:
-        parameters = inspect.signature(function).parameters if function else {}
-    except (TypeError, ValueError):
+        parameters = signature_of(function).parameters if function else {}
+    except TypeError, ValueError:
         parameters = {}
     names = [name for name, each in parameters.items() if each.kind < each.VAR_POSITIONAL]
     for at, argument in enumerate(step.args):

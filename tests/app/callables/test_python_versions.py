@@ -1,8 +1,10 @@
-"""Each supported Python runs the annotations that are usual for it, and stores the same bytes."""
+"""Annotations need no quotes, and stored names don't change with Python."""
 
 import sys
 from dataclasses import dataclass
 from types import ModuleType
+
+import pytest
 
 from ropewalk import App
 from ropewalk.app.database.rows.tables.fingerprints import class_names
@@ -12,7 +14,7 @@ LATE_NAMES = """
 from dataclasses import dataclass
 from ropewalk import App, Flow
 
-app = App("tree")
+app = App('tree')
 
 def copied(node: "OnlyForTypeCheckers"):
     return node
@@ -20,6 +22,10 @@ def copied(node: "OnlyForTypeCheckers"):
 @app.command
 def plant(node: "Node | None" = None) -> "Node | None":
     return node and nodes.add(copied(node))
+
+@app.job
+def water(node: "Node") -> "Node":
+    return node
 
 @app.workflow
 async def grow(flow: Flow, node: "Node") -> "Node":
@@ -34,10 +40,9 @@ nodes = app.table(Node)
 """
 
 
-def test_annotations_may_name_classes_that_are_defined_later(monkeypatch) -> None:
-    source = LATE_NAMES
-    if sys.version_info >= (3, 14):
-        source = source.replace('"tree"', "'tree'").replace('"', "")
+@pytest.mark.parametrize("quote", ['"', ""])
+def test_annotations_may_name_classes_that_are_defined_later(monkeypatch, quote) -> None:
+    source = LATE_NAMES.replace('"', quote)
     monkeypatch.setitem(sys.modules, "tree", tree := ModuleType("tree"))
     exec(source, vars(tree))
     node = tree.Node(1, tree.Node(2))
@@ -45,6 +50,7 @@ def test_annotations_may_name_classes_that_are_defined_later(monkeypatch) -> Non
         assert tree.plant.call_sync() is None
         tree.grow.start_sync(node)
         assert test.rows(tree.nodes) == [node]
+        assert tree.water.call_sync(node) == node
     assert code_fingerprint(tree.copied) != code_fingerprint(tree.Node)
 
 

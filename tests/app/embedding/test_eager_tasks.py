@@ -12,8 +12,7 @@ def test_concurrent_calls_and_workflows_end_in_both_workers(tmp_path):
     leader, follower = shop(), shop()
 
     async def main():
-        # Python 3.11 has only ordinary tasks.
-        asyncio.get_running_loop().set_task_factory(getattr(asyncio, "eager_task_factory", None))
+        asyncio.get_running_loop().set_task_factory(asyncio.eager_task_factory)
         async with AsyncExitStack() as stack:
             for each in leader, follower:
                 await stack.enter_async_context(each.app.open(f"sqlite:{tmp_path}"))

@@ -23,6 +23,7 @@ from typing import Any, TypeVar
 
 from ropewalk.app.callables.frameworks.django_connections import task_connections, thread_connections
 from ropewalk.app.errors import AppUsageError
+from ropewalk.core.signatures import signature_of
 
 T = TypeVar("T")
 
@@ -37,7 +38,7 @@ class JobHooks:
     def add(self, hook: Callable[[], Any]) -> None:
         """Add a generator function, or a function that returns a context manager."""
         try:
-            inspect.signature(hook).bind()
+            signature_of(hook).bind()
         except TypeError:
             raise _invalid(hook) from None
         if inspect.iscoroutinefunction(hook):

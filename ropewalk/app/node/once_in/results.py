@@ -14,6 +14,7 @@ from ropewalk.app.database.rows.arguments.codecs import INVALID, Codec, reason_o
 from ropewalk.app.database.rows.models.forms import same
 from ropewalk.app.errors import AppUsageError, line_of
 from ropewalk.coordination.jobs.value_sizes import size_problem
+from ropewalk.core.signatures import return_annotation
 
 
 class RecordedFunction:
@@ -22,7 +23,7 @@ class RecordedFunction:
     def __init__(self, call: partial[Any], code: Registry) -> None:
         self.call, function = call, inspect.unwrap(call.func)
         # Only this annotation: a parameter's type, such as a session, may be imported only for type checkers.
-        returns = {"return": getattr(function, "__annotations__", {}).get("return", Any)}
+        returns = {"return": return_annotation(function)}
         try:
             names = getattr(function, "__globals__", {})
             hints = get_type_hints(SimpleNamespace(__annotations__=returns), names, include_extras=True)

@@ -30,7 +30,7 @@ def replay_findings(
     check = partial(misfit_of, is_private=partial(is_hidden, private))
     stuck: dict[str, list[str]] = {}
     dropped = Counter[str]()
-    # The caller may be a task, in which Python 3.14 lets no workflow's event loop run.
+    # The caller may be a task, in which Python lets no workflow's event loop run.
     with ThreadPoolExecutor(1) as thread:
         for run in unended_runs(journal, with_stuck=True):
             if run.workflow in code.dropped:

@@ -430,7 +430,7 @@ def _parts(type_: Any, seen: set[object], *, into_models: bool) -> Iterator[Any]
     """Yield a type and all that it is made of: arguments, `Annotated` metadata, and the types of fields."""
     yield type_
     inner = list(get_args(type_))
-    # Since Python 3.14 a union has an origin, which is a class.
+    # A union has an origin, which is a class.
     if (origin := getattr(type_, "__origin__", None)) is not None and origin is not Union:
         inner.append(origin)
     for alias in ("__value__", "__supertype__"):

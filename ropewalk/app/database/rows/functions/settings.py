@@ -12,6 +12,8 @@ from itertools import pairwise
 from types import CodeType, FunctionType, MethodType
 from typing import Any, Final
 
+from ropewalk.core.signatures import signature_of
+
 _ENVIRONMENT: Final = frozenset(("environ", "getenv"))
 
 
@@ -22,10 +24,10 @@ def attributes_loaded(codes: Sequence[CodeType]) -> tuple[str, ...]:
     for at, outer in enumerate(codes):
         for code in _with_inner(outer):
             for before, instruction in pairwise(dis.get_instructions(code)):
-                # Since Python 3.13, one instruction may have two variables.
+                # One instruction may have two variables.
                 loaded = before.argval[-1:] if type(before.argval) is tuple else (before.argval,)
                 is_of_row = at == 0 and row != "self" and before.opname != "LOAD_ATTR" and loaded == (row,)
-                if instruction.opname in ("LOAD_ATTR", "LOAD_METHOD") and not is_of_row:
+                if instruction.opname in ("LOAD_ATTR", "LOAD_SUPER_ATTR") and not is_of_row:
                     names.add(instruction.argval)
     return tuple(sorted(each for each in names if not each.startswith("__")))
 
@@ -48,7 +50,7 @@ def values_behind(holder: Any, name: str) -> list[object]:
             return [] if inspect.isroutine(holder) else [getattr(holder, name)]
         if type(holder) is MethodType:
             return [holder.__func__, holder.__self__]
-        if hasattr(type(holder), "cache_info") and not inspect.signature(holder).parameters:
+        if hasattr(type(holder), "cache_info") and not signature_of(holder).parameters:
             # Such as the cached `get_settings()` of FastAPI's manual.
             return [holder()]
         if callable(holder) and type(call := type(holder).__call__) is FunctionType:

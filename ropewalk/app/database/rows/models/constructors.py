@@ -6,7 +6,6 @@ change, and it restores the private attributes of a decoded object. Its assignme
 Checked by: tests/app/database/rows/test_undeclared_hooks.py
 """
 
-import inspect
 from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache
@@ -17,6 +16,7 @@ from ropewalk.app.database.rows.models.classes import RowClass, own_constructors
 from ropewalk.app.database.rows.models.ignored import warn_once
 from ropewalk.app.database.rows.models.origins import Values, copied, untracked
 from ropewalk.app.database.rows.models.rules import PydanticRules, Rules
+from ropewalk.core.signatures import signature_of
 
 _WRONG_INPUT: Final = (TypeError, AttributeError, LookupError)
 """The errors of a constructor that expects other arguments than a row's fields."""
@@ -93,7 +93,7 @@ class _Constructor:
 def _conventions(cls: Any) -> list[_Keywords]:
     """Return the ways to pass a row: by name or alias, and then without the fields that `__init__` may supply."""
     functions = own_constructors(cls)
-    parameters = inspect.signature(functions[0]).parameters
+    parameters = signature_of(functions[0]).parameters
     takes_all = any(each.kind is each.VAR_KEYWORD for each in parameters.values())
     # As in `super().__init__(created=now(), **fields)`.
     constants = [each for function in functions for each in function.__code__.co_consts]
