@@ -48,6 +48,7 @@ from ropewalk.app.database.transactions.tables import Table, check_fields
 from ropewalk.app.database.transactions.time_kinds import keep_times_comparable
 from ropewalk.app.errors import AppUsageError, line_of, user_line
 from ropewalk.app.state_machine.deploys.field_names import stored_renames
+from ropewalk.app.state_machine.deploys.release_name import import_named_modules
 from ropewalk.app.state_machine.followed_tables.ownership import follow
 from ropewalk.coordination.jobs.messages import Reuse, ScheduleSettings
 from ropewalk.core.callers import Permission
@@ -1087,6 +1088,7 @@ class AppDefinitions(ABC):
             raise AppUsageError(f"A {kind} named {name} {why}. Give this one another `name=`.")
 
     def _check_types(self) -> None:
+        import_named_modules(self.code)
         for table in self.code.tables.values():
             check_sql_constraints(table)
         for function in self.code.functions.values():

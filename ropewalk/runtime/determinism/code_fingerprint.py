@@ -20,16 +20,18 @@ from decimal import Decimal
 from enum import Enum
 from functools import cached_property, partial
 from hashlib import blake2b
-from types import CodeType, FunctionType, MethodType, ModuleType
-from typing import Any, Final, get_args
+from types import CodeType, FunctionType, LazyImportType, MethodType, ModuleType
+from typing import Any, Final, TypeAliasType, get_args, get_origin
 from zoneinfo import ZoneInfo
 
 import msgspec
 
 from ropewalk.core.signatures import annotations_of
+from ropewalk.host.lazy_imports import variable_of
 
 CONSTANTS: Final = (
     type(None), int, float, str, bytes, Decimal, date, time, timedelta, timezone, ZoneInfo, Enum, re.Pattern, range,
+    sentinel,
 )  # fmt: skip
 """The types whose values a fingerprint compares."""
 
@@ -44,7 +46,8 @@ _FIELDS: Final = ("__struct_defaults__", "__struct_encode_fields__", "__pydantic
 def code_fingerprint(*roots: object) -> str:
     """Return a text that differs between two processes if the code that `roots` reach differs."""
     digest = blake2b(digest_size=16)
-    for _, _, text in _visits(roots):
+    # Whether equal tuples are one object depends on whether their module was compiled or read from a cache.
+    for _, _, text in _visits(roots, repeated=(tuple, frozenset, CodeType)):
         digest.update(text.encode(errors="backslashreplace") + b"\0")
     return digest.hexdigest()
 
@@ -54,7 +57,7 @@ def reached_objects(*roots: object) -> Iterator[tuple[object, bool]]:
     return ((value, is_own) for value, is_own, _ in _visits(roots))
 
 
-def _visits(roots: Iterable[object]) -> Iterator[tuple[object, bool, str]]:
+def _visits(roots: Iterable[object], repeated: tuple[type, ...] = ()) -> Iterator[tuple[object, bool, str]]:
     walk = _Walk()
     # The objects are kept, so that no id is used twice.
     seen: dict[int, tuple[int, object]] = {}
@@ -67,8 +70,7 @@ def _visits(roots: Iterable[object]) -> Iterator[tuple[object, bool, str]]:
         elif id(value) in seen:
             value, text = None, f"#{seen[id(value)][0]}"
         else:
-            # Whether equal tuples are one object depends on whether their module was compiled or read from a cache.
-            if not isinstance(value, tuple | frozenset | CodeType):
+            if not isinstance(value, repeated):
                 seen[id(value)] = len(seen), value
             is_own = isinstance(value, FunctionType | type) and walk.is_own(value.__module__, is_given=is_given)
             parts = list(walk.own_parts(value) if is_own else _parts(value))
@@ -103,7 +105,7 @@ class _Walk:
         yield value.__bases__
         yield [annotations_of(value), *(getattr(value, name, None) for name in _FIELDS)]
         for name, member in vars(value).items():
-            # Python 3.14 computes the annotations with this function, whose closure is the class's whole namespace.
+            # Python computes the annotations with this function, whose closure is the class's whole namespace.
             if name in ("__annotate__", "__annotate_func__"):
                 continue
             # Libraries keep their caches under names with an underscore.
@@ -113,7 +115,10 @@ class _Walk:
     def _named(self, *, namespace: dict[str, Any], names: list[str], inside: tuple[object, ...]) -> Iterator[object]:
         """Yield the globals with these names, and such attributes of the user's modules among them."""
         for name in names:
-            value = namespace.get(name)
+            value = variable_of(namespace, name)
+            if type(value) is LazyImportType:
+                # It stands for a library's module, which adds nothing once it is imported either.
+                continue
             if not isinstance(value, ModuleType):
                 yield None if name.startswith("__") else value
             elif value not in inside and self.is_own(value.__name__):
@@ -139,13 +144,19 @@ def _parts(value: Any) -> Iterator[object]:
         yield value.__qualname__
     elif isinstance(value, CodeType):
         yield from (value.co_code, value.co_names, value.co_varnames, value.co_consts)
-    elif isinstance(value, dict):
+    elif isinstance(value, dict | frozendict):
         # Their order may come from a set, and then differs between processes.
         yield from sorted(value.items(), key=lambda item: _shown(item[0]))
     elif isinstance(value, set | frozenset):
         yield from sorted(value, key=_shown)
     elif isinstance(value, list | tuple):
         yield from value
+    elif isinstance(value, slice):
+        yield from (value.start, value.stop, value.step)
+    elif isinstance(value, TypeAliasType):
+        # It may name a class that is imported only for type checkers.
+        with suppress(NameError, ImportError):
+            yield value.__value__
     elif isinstance(value, msgspec.Struct):
         yield from msgspec.structs.astuple(value)
     elif isinstance(value, partial):
@@ -155,7 +166,7 @@ def _parts(value: Any) -> Iterator[object]:
     elif isinstance(value, property | cached_property):
         yield value.fget if isinstance(value, property) else value.func
     elif arguments := get_args(value):
-        yield from arguments
+        yield from (get_origin(value), *arguments)
     elif type(value).__module__.startswith(("annotated_types", "msgspec", "pydantic.fields")):
         yield _shown(value)
     else:

@@ -11,11 +11,12 @@ import inspect
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import lru_cache, partial
-from types import CodeType, FunctionType, MethodType
+from types import CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 
 from ropewalk.app.callables.calls.functions import Command, Function
 from ropewalk.app.callables.registry import Registry
+from ropewalk.host.lazy_imports import variable_of
 from ropewalk.observability.tracebacks import is_library
 
 
@@ -53,7 +54,7 @@ def named_commands(function: Any, code: Registry) -> list[str]:
 def _values_in(function: FunctionType, code: Registry) -> Iterator[object]:
     names = _names_in(function.__code__)
     yield from (each for each in code.commands.values() if each.function.__name__ in names.imported)
-    values = [function.__globals__.get(each) for each in names.variables]
+    values = [variable_of(function.__globals__, each) for each in names.variables]
     for cell in function.__closure__ or ():
         with suppress(ValueError):
             values.append(cell.cell_contents)
@@ -63,7 +64,9 @@ def _values_in(function: FunctionType, code: Registry) -> Iterator[object]:
         if id(value) not in seen:
             seen[id(value)] = value
             yield value
-            if not issubclass(type(value), Function):
+            if type(value) is ModuleType:
+                values += [variable_of(vars(value), each) for each in names.attributes]
+            elif not issubclass(type(value), Function):
                 values += [inspect.getattr_static(value, each, None) for each in names.attributes]
 
 
@@ -73,7 +76,7 @@ def _names_in(compiled: CodeType) -> _Names:
     for each in dis.get_instructions(compiled):
         if each.opname in ("LOAD_GLOBAL", "LOAD_NAME"):
             names.variables.add(each.argval)
-        elif each.opname in ("LOAD_ATTR", "LOAD_METHOD"):
+        elif each.opname in ("LOAD_ATTR", "LOAD_SUPER_ATTR"):
             names.attributes.add(each.argval)
         elif each.opname == "IMPORT_FROM":
             names.imported.add(each.argval)

@@ -36,6 +36,20 @@ def test_an_edit_of_anything_that_a_function_reaches_changes_it(edit: str) -> No
     assert fingerprint(SOURCE.replace(*edit.split("/"))) != fingerprint(SOURCE)
 
 
+@pytest.mark.parametrize(
+    ("source", "edit"),
+    [
+        ("def buy(code): return code[:2]", ":2/:3"),
+        ("RATES = frozendict(eur=1)\ndef buy(): return RATES['eur']", "=1/=2"),
+        ("NONE = sentinel('A')\ndef buy(): return repr(NONE)", "'A'/'B'"),
+        ("type Tree = int | list[Tree]\ndef buy(tree: Tree): pass", "int/str"),
+        ("type Some[T] = list[T]\ndef buy(ids: Some[int]): pass", "list/set"),
+    ],
+)
+def test_slices_frozen_dicts_and_aliases_count(source: str, edit: str) -> None:
+    assert fingerprint(source.replace(*edit.split("/"))) != fingerprint(source) == fingerprint(source)
+
+
 def test_comments_and_unrelated_functions_do_not_change_it() -> None:
     assert fingerprint("# A shop.\n" + SOURCE.replace("return 7", "return 8")) == fingerprint(SOURCE)
 

@@ -14,6 +14,7 @@ from types import FunctionType, ModuleType
 from typing import Any, Final
 
 from ropewalk.core.codec import checksum
+from ropewalk.host.lazy_imports import variable_of
 
 _IGNORED: Final = frozenset(("ctx", "kind", "type_comment", "annotation", "returns", "simple"))
 
@@ -65,14 +66,14 @@ class FunctionBody:
         """Return the value of a global name, or of an attribute of a module, or else None."""
         if isinstance(node, ast.Attribute) and isinstance(module := self._global(node.value), ModuleType):
             return getattr(module, node.attr, None)
-        return self._function.__globals__.get(node.id) if isinstance(node, ast.Name) else None
+        return variable_of(self._function.__globals__, node.id) if isinstance(node, ast.Name) else None
 
 
 def _statements_of(function: FunctionType) -> list[ast.stmt]:
     """Return a function's statements, or none if its source is missing, or is one of several lambdas in a line."""
     try:
         definitions = _definitions_in("".join(inspect.findsource(function)[0]))
-    except (OSError, SyntaxError):
+    except OSError, SyntaxError:
         return []
     match definitions.get((function.__code__.co_firstlineno, function.__code__.co_name)):
         case [ast.Lambda() as node]:

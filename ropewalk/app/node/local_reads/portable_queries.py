@@ -29,6 +29,7 @@ import msgspec
 from ropewalk.app.callables.registry import Registry
 from ropewalk.app.state_machine.deploys.release_name import RELEASE_VARIABLE, table_definitions
 from ropewalk.core.release_skew import RELEASE
+from ropewalk.host.lazy_imports import variable_of
 from ropewalk.runtime.determinism.code_fingerprint import CONSTANTS, code_fingerprint, names_in, reached_objects
 
 _STATELESS_PACKAGES: Final = ("ropewalk", "typing")
@@ -75,7 +76,7 @@ class PortableQueries:
         constants = sorted(
             (name, code_fingerprint(value))
             for (_, name), (_, value) in inspection.bindings.items()
-            if isinstance(value, (*CONSTANTS, tuple, frozenset))
+            if isinstance(value, (*CONSTANTS, tuple, frozenset, frozendict))
         )
         release = RELEASE, os.environ.get(RELEASE_VARIABLE), sys.version, sys.flags.optimize, packages
         self.fingerprint = code_fingerprint(
@@ -179,7 +180,8 @@ class _Inspection:
             self._assigned[id(namespace)] = {name for each in codes for name in _operands(each, "STORE_GLOBAL")}
         if not names.isdisjoint(self._assigned[id(namespace)]):
             return False
-        return self._are_constant(self._bound(id(namespace), namespace, names), names, seen)
+        imported = {name for name in names if variable_of(namespace, name) is not None or name in namespace}
+        return self._are_constant(self._bound(id(namespace), namespace, imported), names, seen)
 
     def _bound(self, owner: int, namespace: Mapping[str, Any], names: set[str]) -> Iterator[object]:
         """Yield the values of those names that a namespace has, and note them."""
@@ -202,6 +204,8 @@ class _Inspection:
                 is_constant = self._is_inspected_or_pure(value) and self._are_constant(attributes, names, seen)
             elif isinstance(value, tuple | frozenset):
                 is_constant = self._are_constant(value, names, seen)
+            elif isinstance(value, frozendict):
+                is_constant = self._are_constant([*value, *value.values()], names, seen)
             elif isinstance(value, msgspec.Struct) and value.__struct_config__.frozen:
                 is_constant = self._are_constant(msgspec.structs.astuple(value), names, seen)
             elif inspect.isbuiltin(value):

@@ -14,6 +14,7 @@ from types import CodeType, FunctionType
 from typing import Any, Final
 
 from ropewalk.app.database.transactions.tables import Table
+from ropewalk.host.lazy_imports import variable_of
 from ropewalk.runtime.determinism.code_fingerprint import reached_objects
 
 _CALENDARS: Final = frozenset(("now", "utcnow", "today", "localdate", "localtime", "uuid1", "uuid6", "uuid7"))
@@ -53,12 +54,12 @@ def _is_clock(value: Any) -> bool:
 
 
 def _calls_clock(function: FunctionType) -> bool:
-    variables = dict(function.__globals__)
+    variables = {}
     for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
         with suppress(ValueError):
             variables[name] = cell.cell_contents
     for owner, name in _attributes_in(function.__code__):
-        value = variables.get(owner)
+        value = variables[owner] if owner in variables else variable_of(function.__globals__, owner)
         is_app = owner in ("app", ".app") or type(value).__module__.startswith("ropewalk.")
         is_time = owner == "time" or (inspect.ismodule(value) and value.__name__ == "time")
         if (name in _CALENDARS and not is_app) or (name in _TIME_FUNCTIONS and is_time):
@@ -69,8 +70,12 @@ def _calls_clock(function: FunctionType) -> bool:
 def _attributes_in(code: CodeType) -> Iterator[tuple[str, str]]:
     """Yield each attribute that code loads, after its owner's name, which begins with a dot for an attribute."""
     for before, instruction in pairwise(each for each in dis.get_instructions(code) if each.opname != "EXTENDED_ARG"):
-        if instruction.opname in ("LOAD_ATTR", "LOAD_METHOD"):
-            yield "." * (before.opname == "LOAD_ATTR") + str(before.argval), instruction.argval
+        if instruction.opname in ("LOAD_ATTR", "LOAD_SUPER_ATTR"):
+            # One instruction may have two variables.
+            owner = (
+                before.argval[-1] if before.opcode in dis.haslocal and type(before.argval) is tuple else before.argval
+            )
+            yield "." * (before.opname == "LOAD_ATTR") + str(owner), instruction.argval
     for each in code.co_consts:
         if isinstance(each, CodeType):
             yield from _attributes_in(each)

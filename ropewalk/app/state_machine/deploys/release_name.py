@@ -30,7 +30,7 @@ RELEASE_VARIABLE: Final = "ROPEWALK_RELEASE"
 
 _NAME_CHARS_MAX: Final = 64
 
-_IMPORT: Final = re.compile(r"(?m)(?:^|[:;])[ \t]*(?:from +([\w.]+) +)?import\b *(\([^()]*\)|[^;\n]*)")
+_IMPORT: Final = re.compile(r"(?m)(?:^|[:;])[ \t]*(?:lazy +)?(?:from +([\w.]+) +)?import\b *(\([^()]*\)|[^;\n]*)")
 _COMMENT: Final = re.compile(r"#.*")
 
 
@@ -91,6 +91,14 @@ def _searched(index: IndexDefinition) -> list[object]:
 def _modules_of(code: Registry) -> set[str]:
     names = {getattr(inspect.unwrap(each.function), "__module__", "") or "" for each in code.functions.values()}
     return names | {each.row_type.__module__ for each in code.tables.values()}
+
+
+def import_named_modules(code: Registry) -> None:
+    """Run the lazy imports that an app's code names. They may define tables and functions, which its start needs."""
+    count = -1
+    while count < (count := len(code.functions) + len(code.tables)):
+        for _ in reached_objects([each.function for each in code.functions.values()], table_definitions(code)):
+            pass
 
 
 def lazy_sources(code: Registry, definitions: object) -> list[bytes]:

@@ -5,7 +5,7 @@ from collections import deque
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta, timezone
 from decimal import Decimal
-from functools import cached_property
+from functools import cached_property, partial
 from operator import attrgetter
 from typing import Any
 
@@ -194,3 +194,15 @@ class Person:
 )
 def test_the_inputs_of_an_index_function_are_complete_or_unknown(function, fields):
     assert fields_read(function, Person, ["first", "last", "age"]) == fields
+
+
+def test_the_inputs_are_unknown_if_a_branch_chooses_the_function():
+    def first(person):
+        return person.first
+
+    def last(person):
+        return person.last
+
+    inputs = partial(fields_read, row_type=Person, fields=["first", "last", "age"], follows_calls=True)
+    assert inputs(lambda person: last(person).strip().lower()) == {"last"}
+    assert inputs(lambda person: (first if person.age else last)(person).strip().lower()) is None

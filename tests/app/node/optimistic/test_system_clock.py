@@ -71,8 +71,9 @@ def inner() -> None:
         lambda: Record(1),
         lambda: touched[1],
         lambda: Receipt()._issued_ns,
+        lambda least, time=time: max(least, time.time()),
     ],
-    ids=range(9),
+    ids=range(10),
 )
 def test_a_clock_is_found_in_helpers_commands_defaults_and_hooks(function):
     assert reads_system_clock(function)

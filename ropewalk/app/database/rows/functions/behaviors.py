@@ -14,7 +14,7 @@ from enum import Enum
 from functools import cache, cached_property, partial
 from operator import attrgetter, itemgetter, methodcaller
 from textwrap import dedent
-from types import CodeType, FunctionType, ModuleType
+from types import CodeType, FunctionType, LazyImportType, ModuleType
 from typing import Any, Final, NamedTuple, cast
 from uuid import UUID
 
@@ -22,10 +22,12 @@ import msgspec
 
 from ropewalk.app.database.rows.functions.settings import attributes_loaded, values_behind, variables_read
 from ropewalk.core.codec import checksum
+from ropewalk.host.lazy_imports import variable_of
 
 _CONSTANTS: Final = (str, bytes, int, float, Decimal, UUID, date, time, timedelta, tzinfo, Enum, re.Pattern, range)
 _GETTERS: Final = (attrgetter, itemgetter, methodcaller)
-_CONTAINERS: Final = (tuple, frozenset, list, set, dict, type, ModuleType, partial, property, cached_property)
+_NAMESPACES: Final = (type, ModuleType, LazyImportType)
+_CONTAINERS: Final = (tuple, frozenset, frozendict, list, set, dict, *_NAMESPACES, partial, property, cached_property)
 _HOOKS: Final = ("__post_init__", "model_post_init")
 _ADDRESS: Final = re.compile(r" at 0x\w+")
 
@@ -99,7 +101,7 @@ class _Constant(NamedTuple):
 
 
 class _Function(NamedTuple):
-    """A Python function, the names in its code, and the values that it uses."""
+    """A Python function, the names in its code, and the values that it uses besides its globals."""
 
     function: FunctionType
     names: tuple[str, ...]
@@ -135,7 +137,7 @@ class _Describer:
         return " ".join(sorted(getattr(each, "__qualname__", "") for each in routines)).encode()
 
     def settings(self) -> list[str]:
-        """After the only walk, describe what its functions read from other objects and from the environment."""
+        """After the only walk, describe what its functions read from objects, inner modules and the environment."""
         found: set[str] = set()
         done: set[tuple[int, str]] = set()
         for _ in range(_SETTINGS_DEPTH_MAX):
@@ -147,13 +149,25 @@ class _Describer:
             found.update(variables_read(codes))
             uses = [(each, "") for each, _ in reached]
             uses += [(each, name) for each in self._opaque.values() for name in ("", *names)]
+            uses += [(each, name) for each in self._own_modules(folder) for name in names]
             for holder, name in [each for each in uses if (id(each[0]), each[1]) not in done]:
                 done.add((id(holder), name))
                 values = [each for each in values_behind(holder, name) if not _is_library_routine(each, folder)]
+                if type(holder) is ModuleType:
+                    # The walk has described its other members.
+                    values = [each for each in values if isinstance(each, _NAMESPACES)]
                 if any(described := self._describe_all(values, names, folder)):
                     found.add(msgspec.json.encode([name, described]).decode())
         # Objects in a set are reached in any order.
         return sorted(found)
+
+    def _own_modules(self, folder: str) -> list[ModuleType]:
+        modules = [each for each, _ in self._inspected.values() if type(each) is ModuleType]
+        # A package without `__init__.py` has only folders.
+        files = [
+            getattr(each, "__file__", None) or next(iter(vars(each).get("__path__", ())), "<") for each in modules
+        ]
+        return [each for each, file in zip(modules, files, strict=True) if not _is_foreign(file, folder)]
 
     def _describe_all(self, values: Iterable[object], names: tuple[str, ...], folder: str) -> list[Any]:
         """Describe values that a function with these `names` uses. `folder` has the first function's file."""
@@ -181,6 +195,7 @@ class _Describer:
         file = function.__code__.co_filename
         if folder and _is_foreign(file, folder):
             return function.__qualname__
+        used += tuple(variable_of(function.__globals__, name) for name in names)
         described = self._describe_all(used, names, folder or file.rpartition("/")[0])
         return [self._text_of(function), list(names), described]
 
@@ -190,7 +205,7 @@ class _Describer:
             return self._describe_all(value, names, folder)
         if isinstance(value, frozenset):
             return sorted(self._describe_all(sorted(value, key=_class_name), names, folder), key=repr)
-        if isinstance(value, type | ModuleType):
+        if isinstance(value, _NAMESPACES):
             if not self._guard.enter(value, names, len(self._seen)):
                 return ""
             parts = self._describe_all(self._members_of(value, names, folder), names, folder)
@@ -200,7 +215,7 @@ class _Describer:
         inner: object
         if isinstance(value, set):
             inner = frozenset(value)
-        elif isinstance(value, list | dict):
+        elif isinstance(value, list | dict | frozendict):
             inner = (*getattr(value, "items", value.__iter__)(),)
         elif isinstance(value, partial):
             inner = value.func, value.args, value.keywords
@@ -208,15 +223,13 @@ class _Describer:
             inner = value.fget if isinstance(value, property) else value.func
         return self._describe_all([inner], names, folder)[0]
 
-    def _members_of(self, value: type | ModuleType, names: tuple[str, ...], folder: str) -> list[object]:
+    def _members_of(self, value: object, names: tuple[str, ...], folder: str) -> list[object]:
         """Return the named members of a class or of the program's own module, except for classes and modules."""
         key = id(value), names, folder
         if key not in self._members:
             is_own = isinstance(value, type) or not _is_foreign(getattr(value, "__file__", None) or "<", folder)
-            members = [inspect.getattr_static(value, name, None) for name in names if is_own]
-            self._members[key] = [
-                each for each in members if each is not None and not isinstance(each, type | ModuleType)
-            ]
+            members = [_member_of(value, name) for name in names if is_own]
+            self._members[key] = [each for each in members if each is not None and not isinstance(each, _NAMESPACES)]
         return self._members[key]
 
     def _inspect(self, value: Any) -> _Constant | _Function | None:
@@ -230,8 +243,7 @@ class _Describer:
         function = inspect.unwrap(value)
         names = tuple(sorted(set(_names_in(function.__code__))))
         cells = [each.cell_contents for each in function.__closure__ or () if each != type(each)()]
-        used = (*cells, function.__defaults__, self._row_type, *map(function.__globals__.get, names))
-        return _Function(function, names, used)
+        return _Function(function, names, (*cells, function.__defaults__, self._row_type))
 
     def _describe_constant(self, value: Any, opaque_ids: list[int]) -> Any:
         """Describe a value that reaches no code, and append to `opaque_ids`. Return None for any other value."""
@@ -249,6 +261,11 @@ class _Describer:
         opaque_ids.append(id(value))
         self._opaque[id(value)] = value
         return ""
+
+
+def _member_of(owner: object, name: str) -> object:
+    member = inspect.getattr_static(owner, name, None)
+    return variable_of(vars(owner), name) if type(member) is LazyImportType else member
 
 
 def _is_function(value: Any) -> bool:
@@ -307,11 +324,11 @@ def source_of(function: Callable[..., object] | None) -> str:
         return ""
     try:
         return "".join(inspect.getsource(function).split())
-    except (OSError, TypeError):
+    except OSError, TypeError:
         code = getattr(function, "__code__", None)
         if code is None:
             return getattr(function, "__qualname__", type(function).__qualname__)
-        constants = [each for each in code.co_consts if isinstance(each, str | int | float)]
+        constants = [each for each in code.co_consts if isinstance(each, str | int | float | slice)]
         return repr((code.co_code, code.co_names, constants))
 
 

@@ -12,6 +12,8 @@ from operator import attrgetter
 from types import FunctionType
 from typing import Final
 
+from ropewalk.host.lazy_imports import variable_of
+
 _VARIABLE_OPCODES: Final = frozenset((*dis.haslocal, *dis.hasfree))
 _REFLECTION: Final = frozenset(("locals", "vars", "eval", "exec", "super", "f_locals", "_getframe", "currentframe"))
 """Names through which code reaches a parameter without loading it."""
@@ -54,16 +56,17 @@ def _uses_of_row(function: object, *, follows_calls: bool) -> tuple[set[str], li
     row, attributes, callees = code.co_varnames[0], set[str](), list[object]()
     if row in code.co_cellvars or not _REFLECTION.isdisjoint(code.co_names):
         return None
-    instructions = [each for each in dis.get_instructions(code) if each.opname != "PUSH_NULL"]
+    # Where branches meet, as after `(f if … else g)`, the instruction before doesn't tell which function is called.
+    instructions = [each for each in dis.get_instructions(code) if each.opname != "PUSH_NULL" or each.is_jump_target]
     for at, (instruction, following) in enumerate(pairwise(instructions)):
-        # Since Python 3.13, one instruction may have two variables.
+        # One instruction may have two variables.
         variables = instruction.argval if type(instruction.argval) is tuple else (instruction.argval,)
         if instruction.opcode not in _VARIABLE_OPCODES or row not in variables:
             continue
         if row in variables[:-1] or "LOAD_FAST" not in instruction.opname:
             return None
-        is_only_argument = following.opname in ("PRECALL", "CALL") and following.arg == len(variables) == 1
-        if following.opname == "LOAD_ATTR" or (follows_calls and following.opname == "LOAD_METHOD"):
+        is_only_argument = following.opname == "CALL" and following.arg == len(variables) == 1
+        if following.opname == "LOAD_ATTR":
             attributes.add(following.argval)
         elif follows_calls and is_only_argument and not instruction.is_jump_target:
             callees.append(_loaded_by(instructions[at - 1], function))
@@ -75,7 +78,7 @@ def _uses_of_row(function: object, *, follows_calls: bool) -> tuple[set[str], li
 def _loaded_by(instruction: dis.Instruction, function: FunctionType) -> object:
     """Return the global or enclosed variable that an instruction loads, or else None."""
     if instruction.opname == "LOAD_GLOBAL":
-        return function.__globals__.get(instruction.argval)
+        return variable_of(function.__globals__, instruction.argval)
     cells = dict(zip(function.__code__.co_freevars, function.__closure__ or (), strict=True))
     is_enclosed = instruction.opname == "LOAD_DEREF" and instruction.argval in cells
     return cells[instruction.argval].cell_contents if is_enclosed else None

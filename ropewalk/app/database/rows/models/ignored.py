@@ -65,7 +65,7 @@ def _attributes_only_read(function: Callable[..., Any], cls: type) -> set[str]:
         for each in dis.get_instructions(code):
             if each.opname == "STORE_ATTR":
                 assigned.add(each.argval)
-            elif each.opname in ("LOAD_ATTR", "LOAD_METHOD") and each.argval not in read:
+            elif each.opname in ("LOAD_ATTR", "LOAD_SUPER_ATTR") and each.argval not in read:
                 read.add(each.argval)
                 member = inspect.getattr_static(cls, each.argval, None)
                 codes.append(getattr(getattr(member, "fget", member), "__code__", None))
