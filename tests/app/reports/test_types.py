@@ -4,7 +4,7 @@ from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum, IntEnum
-from typing import Annotated, Any, Literal, NamedTuple
+from typing import Annotated, Any, Literal, NamedTuple, Optional
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -44,7 +44,7 @@ class Cash(msgspec.Struct, tag=True):
 @dataclass
 class Tree:
     weight: Decimal
-    left: "Tree" | None = None
+    left: Optional["Tree"] = None  # noqa: UP045 - a quoted name has no `|`
 
 
 NOON = datetime(2027, 1, 5, 12, 0, 0, 5, tzinfo=UTC)
