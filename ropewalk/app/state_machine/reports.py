@@ -22,6 +22,7 @@ from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from math import inf
+from string.templatelib import Template
 from typing import Any, Final, Protocol, TypeVar, cast, runtime_checkable
 from uuid import UUID
 
@@ -99,8 +100,14 @@ class _Copy(msgspec.Struct):
     partitions: dict[int, _PartitionCopy] = {}
 
 
-def rows_of(code: Registry, statement: str, parameters: Sequence[object]) -> list[Any]:
+def rows_of(code: Registry, statement: str | Template, parameters: Sequence[object]) -> list[Any]:
     """Return the rows of a statement in the running query, which may read private fields."""
+    if isinstance(statement, Template):
+        if parameters or any(each.conversion or each.format_spec for each in statement.interpolations):
+            raise AppUsageError(
+                "Each {…} of a t-string is a parameter. Give it no `!r` or format, and pass no others."
+            )
+        statement, parameters = " ? ".join(statement.strings), statement.values
     if not isinstance(statement, str):
         raise AppUsageError('`app.sql` takes a statement as text, as in app.sql("SELECT count(*) FROM Seat").')
     values = [_parameter(each) for each in parameters]
