@@ -83,7 +83,7 @@ class WorkflowEventLoop:
                         callback(*args)
                     else:
                         context.run(callback, *args)
-                except (SystemExit, KeyboardInterrupt):
+                except SystemExit, KeyboardInterrupt:
                     raise
                 except BaseException:  # noqa: BLE001 - as any event loop does with what a callback raises
                     continue
@@ -140,6 +140,10 @@ class WorkflowEventLoop:
     def call_soon(self, callback: Callable[..., object], *args: Any, context: Context | None = None) -> None:
         """Queue a callback for the current or next `run`. Returns no handle, since nothing cancels it."""
         self._ready.append((callback, args, context))
+
+    def is_running(self) -> bool:
+        """Return True. A task with `eager_start` asks, and only code that this loop runs can create one."""
+        return True
 
     def get_debug(self) -> bool:
         """Return False. asyncio's tasks require this method."""
