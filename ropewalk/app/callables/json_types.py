@@ -76,6 +76,8 @@ def with_types(value: Any, form: Form, types: Any, declared: Callable[[Any, Any]
         return type(value)(
             with_types(each, form.inner[0], _part(types, at), declared) for at, each in enumerate(value)
         )
+    elif isinstance(form, MappingForm) and isinstance(value, frozendict):
+        return frozendict(with_types(dict(value), form, types, declared))
     elif isinstance(form, MappingForm) and isinstance(value, dict):
         for key, each in value.items():
             value[key] = with_types(each, form.members.get(key, form.inner[1]), _part(types, str(key)), declared)

@@ -2,12 +2,14 @@
 
 import sys
 from dataclasses import dataclass
+from functools import partial
 from types import ModuleType
 
 import pytest
 
 from ropewalk import App
 from ropewalk.app.database.rows.tables.fingerprints import class_names
+from ropewalk.app.node.once_in.results import RecordedFunction
 from ropewalk.runtime.determinism.code_fingerprint import code_fingerprint
 
 LATE_NAMES = """
@@ -52,6 +54,14 @@ def test_annotations_may_name_classes_that_are_defined_later(monkeypatch, quote)
         assert test.rows(tree.nodes) == [node]
         assert tree.water.call_sync(node) == node
     assert code_fingerprint(tree.copied) != code_fingerprint(tree.Node)
+
+
+def test_once_in_reads_only_the_return_annotation() -> None:
+    def charge(session: OnlyForTypeCheckers) -> int:  # noqa: F821
+        return session
+
+    recorded = RecordedFunction(partial(charge, 1), App("once").code)
+    assert recorded.decode(recorded.encode(1)) == 1
 
 
 def test_the_stored_name_of_a_union_is_the_same_on_every_python() -> None:

@@ -183,7 +183,7 @@ def _changed_classes(old: Any, new: Any, value: Any) -> Iterator[str]:
     old, new = (each if type(each) is dict else dict(enumerate(each)) for each in (old, new))
     if has_fields(type(value)) and any(new.get(key, each) != each for key, each in old.items()):
         yield type(value).__name__
-    inner = [*value.values()] if isinstance(value, dict) else contents(value) or []
+    inner = [*value.values()] if isinstance(value, dict | frozendict) else contents(value) or []
     # Tags come first.
     for key, each in zip(reversed(new), reversed(inner), strict=False):
         yield from _changed_classes(old.get(key), new[key], each)

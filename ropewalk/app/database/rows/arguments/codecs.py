@@ -18,7 +18,7 @@ from decimal import Decimal
 from enum import Enum
 from functools import cached_property, partial
 from types import UnionType
-from typing import Any, Final, Union, cast, get_args, get_origin, get_type_hints, is_typeddict
+from typing import Any, Final, Never, Union, cast, get_args, get_origin, get_type_hints, is_typeddict
 
 import msgspec
 
@@ -33,7 +33,14 @@ from ropewalk.app.database.rows.models.classes import (
     needs_pydantic,
     own_constructors,
 )
-from ropewalk.app.database.rows.models.forms import NATIVE, SCALARS, Form, MappingForm, contents, plain_scalar
+from ropewalk.app.database.rows.models.forms import (
+    NATIVE,
+    SCALARS,
+    Form,
+    MappingForm,
+    contents,
+    plain_scalar,
+)
 from ropewalk.app.database.rows.models.mixed_rules import MixedRules
 from ropewalk.app.database.rows.models.origins import all_rows
 from ropewalk.app.database.rows.models.rules import Rules
@@ -44,7 +51,7 @@ from ropewalk.app.database.store.keys import field_names
 INVALID: Final = (ValueError, TypeError, OverflowError, RecursionError, ArithmeticError, msgspec.MsgspecError)
 """Errors of encoding and validation, in both libraries."""
 
-CONSTANT_FACTORIES: Final = (list, dict, set, tuple, frozenset)
+CONSTANT_FACTORIES: Final = (list, dict, set, tuple, frozenset, frozendict)
 
 _VALIDATORS: Final = frozenset(("function", "now_op", "post_init"))
 _SERIALIZERS: Final = frozenset(
@@ -86,18 +93,21 @@ class Codec:
         self.type, self.is_pydantic = type_, needs_pydantic(type_)
         self._adapter = adapter_of(type_) if self.is_pydantic else None
         parts, all_parts = (list(_parts(type_, set(), into_models=each)) for each in (False, True))
-        self._inspect(all_parts)
+        forms = self._inspect(all_parts)
         if self._adapter is not None:
             self.dump_public = partial(self._adapter.serializer.to_json, by_alias=False, warnings=False)
             self.dump = partial(self.dump_public, round_trip=True)
             self.load = partial(self._adapter.validator.validate_json, by_name=True, by_alias=True)
         else:
             self.dump, self.dump_public = _ENCODER.encode, _PUBLIC_ENCODER.encode
+            _refuse_misread(parts, forms)
             self._use_msgspec(parts)
         if tables := [each for each in self.classes if getattr(each, "model_config", {}).get("table")]:
             # SQLModel's tables skip Pydantic's validator.
             self.is_plain = False
             self.load = partial(_load_table, RowClass(type_)) if tables == [type_] else self._load_as_row
+        if self._adapter is None and forms and self._stored.has_closed_dicts:
+            self.load = partial(_load_closed, self.load, self._stored)
         if self._mixed:
             self.load = partial(self._load_mixed, self.load)
         self.load_argument = self._load_normalized if self._deferred else self.load
@@ -116,7 +126,8 @@ class Codec:
         if float in all_parts and type(None) in all_parts:
             self.dump, self.dump_public = partial(_dump_finite, self.dump), partial(_dump_finite, self.dump_public)
 
-    def _inspect(self, parts: list[Any]) -> None:
+    def _inspect(self, parts: list[Any]) -> list[Form]:
+        """Set the attributes that describe the type, and return its stored forms, if it has any."""
         self.classes = [each for each in parts if _has_fields(each) and isinstance(each, type)]
         nodes = self._core_nodes()
         used, kinds = (
@@ -166,6 +177,7 @@ class Codec:
         ]
         self.encodings = encodings_of(self.encoding_classes)
         """The encodings that the fields of its classes declare."""
+        return forms
 
     def _core_nodes(self) -> list[dict[str, Any]]:
         schemas = [getattr(each, "__pydantic_core_schema__", {}) for each in self.classes]
@@ -271,7 +283,8 @@ class Codec:
     def _use_msgspec(self, parts: list[Any]) -> None:
         try:
             self.load = decode = msgspec.json.Decoder(self.type, dec_hook=_load_model).decode
-        except TypeError:
+        except TypeError, RecursionError:
+            # msgspec never ends its analysis of an alias that refers to itself.
             if not (self.has_unions or self.is_ambiguous):
                 raise
             self.is_plain = False
@@ -322,9 +335,33 @@ class Codec:
         return self._stored.json_schema
 
 
+def _refuse_misread(parts: list[Any], forms: list[Form]) -> None:
+    """Raise TypeError for a type whose values msgspec would change or drop without an error."""
+    for each in parts:
+        if isinstance(each, sentinel):
+            raise TypeError(f"the sentinel {each} has no JSON. Only a parameter's default may be one")
+    for form in forms:
+        if isinstance(form, MappingForm) and form.extra_items not in (None, Never):
+            # Pydantic reads those in its models.
+            if any(is_typeddict(each) and each.__name__ == form.name for each in parts):
+                raise TypeError(
+                    f"the `extra_items` of {form.name} would be lost. Use a dict, or put it into a Pydantic model"
+                )
+        elif isinstance(form, RecordForm) and form.row_class.hint is form.cls and not is_pydantic(form.cls):
+            variables = [each for each in form.cls.__type_params__ if each.has_default()]
+            if any(each.__default__ not in (Any, object) for each in variables) and form.cls in parts:
+                raise TypeError(f"the defaults of its type parameters would be ignored. Write {form.name}[…] in full")
+
+
+def _load_closed(load: Callable[[bytes], Any], stored: RowCodec, json: bytes) -> Any:
+    value = load(json)
+    stored.refuse_unknown_keys(json)
+    return value
+
+
 def _subclass_keys(value: Any) -> Iterator[int | float]:
     """Yield the keys of a value's dicts whose classes derive from a number's, except enums."""
-    for key in value if isinstance(value, dict) else ():
+    for key in value if isinstance(value, dict | frozendict) else ():
         if type(key) not in (int, float, bool) and isinstance(key, int | float) and not isinstance(key, Enum):
             yield key
     for each in contents(value) or ():
@@ -419,7 +456,7 @@ def _is_finite(value: Any) -> bool:
         return value.is_finite()
     if isinstance(value, float):
         return math.isfinite(value)
-    if isinstance(value, dict):
+    if isinstance(value, dict | frozendict):
         return all(map(_is_finite, [*value, *value.values()]))
     if isinstance(value, list | tuple | set | frozenset):
         return all(map(_is_finite, value))

@@ -4,7 +4,7 @@ from datetime import datetime, time
 from types import NoneType, UnionType
 from typing import Annotated, Any, Union, get_args, get_origin
 
-from ropewalk.app.database.rows.models.classes import RowClass, has_fields
+from ropewalk.app.database.rows.models.classes import RowClass, has_fields, without_aliases
 
 
 def row_schema(hint: Any, schema: dict[str, Any], components: dict[str, Any]) -> dict[str, Any]:
@@ -30,7 +30,8 @@ def with_formats(schema: dict[str, Any], hint: Any) -> dict[str, Any]:
 
 
 def bare_type(hint: Any) -> Any:
-    """Return a type without `Annotated` and `| None`."""
+    """Return a type without aliases, `Annotated` and `| None`."""
+    hint = without_aliases(hint)
     inner = [each for each in get_args(hint) if each is not NoneType]
     is_wrapped = get_origin(hint) is Annotated or (get_origin(hint) in (Union, UnionType) and len(inner) == 1)
     return bare_type(inner[0]) if is_wrapped else hint

@@ -4,6 +4,7 @@ Promise:    a restored value has the very objects that it had, so each reference
 Checked by: tests/app/database/transactions/test_nested_commands.py
 """
 
+import builtins
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -37,6 +38,8 @@ def states_of(values: Iterable[Any]) -> States:
                 parts.append(value.__dict__)
         elif isinstance(value, dict):
             parts = [*value, *value.values()]
+        elif isinstance(value, builtins.frozendict):
+            parts = list(value.values())
         elif isinstance(value, (list, tuple, set, deque, bytearray)):
             parts = list(value)
         else:

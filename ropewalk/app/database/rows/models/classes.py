@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from copy import copy
 from functools import cached_property, lru_cache
+from operator import is_
 from typing import Any, Final, TypeVar, Union, get_args, get_origin, get_type_hints, is_typeddict
 
 import msgspec
@@ -206,6 +207,20 @@ def substituted(hint: Any, arguments: dict[Any, Any]) -> Any:
     if arguments and get_origin(hint) and (variables := getattr(hint, "__parameters__", ())):
         return hint[tuple(arguments.get(each, each) for each in variables)]
     return hint
+
+
+def without_aliases(hint: Any, inside: tuple[Any, ...] = ()) -> Any:
+    """Return a type with the value of each `type` statement's alias. Inside itself, an alias becomes `Any`."""
+    origin, arguments = get_origin(hint), get_args(hint)
+    if type(alias := origin or hint).__name__ == "TypeAliasType":
+        if alias in inside:
+            return Any
+        given = dict(zip(alias.__type_params__, (without_aliases(each, inside) for each in arguments), strict=False))
+        return without_aliases(substituted(alias.__value__, given), (*inside, alias))
+    inner = tuple(without_aliases(each, inside) for each in arguments)
+    return (
+        hint if origin is None or all(map(is_, inner, arguments)) else origin[inner[0] if len(inner) == 1 else inner]
+    )
 
 
 def needs_pydantic(hint: Any) -> bool:

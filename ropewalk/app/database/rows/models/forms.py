@@ -235,6 +235,8 @@ class MappingForm(Form):
     def __init__(self, cls: Any, keys: Form, values: Form) -> None:
         super().__init__(cls, keys, values)
         self.members: dict[str, Form] = {}
+        self.extra_items: Any = None
+        """The type of a TypedDict's other keys, if it declares one. They are stored as in `Any`."""
         self.build = cls
         self.is_simple = cls is dict and keys.cls in (str, int)
 

@@ -222,9 +222,9 @@ def items_in(value: Any) -> list[Any]:
 
 
 def is_immutable(value: Any) -> bool:
-    """Return True for a scalar, and for a tuple or frozenset of such values."""
+    """Return True for a scalar, and for a tuple, frozenset or frozendict of such values."""
     inner = contents(value)
-    return inner is None or (isinstance(value, tuple | frozenset) and all(map(is_immutable, inner)))
+    return inner is None or (isinstance(value, tuple | frozenset | frozendict) and all(map(is_immutable, inner)))
 
 
 def nested_rows(value: Any) -> Iterator[Any]:
@@ -270,6 +270,8 @@ def copy_of(value: Any) -> Any:
         mapping = copy(value)
         dict.update(mapping, copied(value))
         return mapping
+    if cls is frozendict:
+        return frozendict(copied(value))
     if cls is deque:
         return deque(map(copy_of, inner), value.maxlen)
     if cls in (list, tuple, set, frozenset) or hasattr(cls, "_make"):

@@ -22,6 +22,7 @@ from ropewalk.app.database.rows.models.classes import (
     is_pydantic,
     own_constructors,
     parts,
+    without_aliases,
 )
 from ropewalk.app.database.rows.models.forms import same
 from ropewalk.app.database.rows.models.origins import Values, copied, copy_of
@@ -162,7 +163,13 @@ class Rules:
 
     def parse(self, name: str, data: Any) -> Any:
         """Return a field's value from decoded JSON, as the library reads it."""
-        return msgspec.json.decode(msgspec.json.encode(data), type=self.row_class.hints[name], dec_hook=parse_model)
+        try:
+            return msgspec.json.decode(
+                msgspec.json.encode(data), type=self.row_class.hints[name], dec_hook=parse_model
+            )
+        except RecursionError:
+            # msgspec never ends its analysis of an alias that refers to itself.
+            raise ValueError(f"Expected `{self.row_class.hints[name]}`") from None
 
 
 class PydanticRules(Rules):
@@ -521,13 +528,14 @@ def _is_decoder(schema: Any) -> bool:
 
 
 def _metadata(hint: Any) -> Iterator[object]:
-    yield from getattr(hint, "__metadata__", ())
+    yield from getattr(hint := without_aliases(hint), "__metadata__", ())
     for each in get_args(hint):
         yield from _metadata(each)
 
 
 def shallow_type(hint: Any) -> Any:
     """Return a type with its bounds, in which any value passes as a nested row."""
+    hint = without_aliases(hint)
     origin, arguments = get_origin(hint), get_args(hint)
     if has_fields(origin or hint):
         return Any

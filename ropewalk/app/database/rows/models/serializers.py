@@ -183,8 +183,8 @@ def _are_scrambled(samples: Sequence[int | str], words: Sequence[str]) -> bool:
 
 def with_probe(value: Any) -> Any:
     """Return a value with the probe in place of its texts."""
-    if type(value) is dict:
-        return {key: with_probe(each) for key, each in value.items()}
+    if type(value) in (dict, frozendict):
+        return type(value)({key: with_probe(each) for key, each in value.items()})
     if type(value) is tuple:
         return tuple(map(with_probe, value))
     if type(value) in (list, set, frozenset):

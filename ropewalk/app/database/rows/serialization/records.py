@@ -14,7 +14,21 @@ from enum import Enum, EnumType
 from functools import cached_property, partial, reduce
 from operator import attrgetter
 from types import UnionType
-from typing import Annotated, Any, Final, Literal, NotRequired, Required, TypeVar, Union, get_args, get_origin
+from typing import (
+    Annotated,
+    Any,
+    Final,
+    Literal,
+    Never,
+    NoExtraItems,
+    NotRequired,
+    ReadOnly,
+    Required,
+    TypeVar,
+    Union,
+    get_args,
+    get_origin,
+)
 from uuid import UUID
 from weakref import WeakValueDictionary
 
@@ -69,7 +83,7 @@ IS_RESULT: Final = ContextVar("ropewalk_reads_result", default=False)
 _UNSET: Final = "$unset"
 _SCALARS: Final[tuple[type, ...]] = (*NATIVE, float, Decimal, date, timedelta, UUID, bytes, bytearray)
 _ARRAYS: Final[tuple[type, ...]] = (list, tuple, set, frozenset, deque)
-_MAPPINGS: Final[tuple[type, ...]] = (dict, OrderedDict, Counter, defaultdict)
+_MAPPINGS: Final[tuple[type, ...]] = (dict, frozendict, OrderedDict, Counter, defaultdict)
 _BUILT_IN: Final = {each.__name__: each for each in (*_SCALARS, *_ARRAYS, *_MAPPINGS, datetime, time)}
 _CONCRETE: Final[dict[Any, type]] = {
     **dict.fromkeys((abc.Sequence, abc.MutableSequence, abc.Collection, abc.Iterable), list),
@@ -112,6 +126,12 @@ class Forms:
                 if not in_pydantic or isinstance(error, UnknownForm):
                     raise
                 return forms.AdaptedForm(object, hint)
+        if not in_pydantic and isinstance(cls, sentinel):
+            raise TypeError(f"the sentinel {cls} has no JSON. Use None, an enum or `msgspec.UNSET`")
+        if not in_pydantic and cls is ReadOnly:
+            raise TypeError(
+                "only Pydantic validates a TypedDict with `ReadOnly`. Remove that, or use a frozen dataclass"
+            )
         if cls is Literal:
             return forms.ChoiceForm(Literal, arguments)
         if cls in (Union, UnionType):
@@ -156,6 +176,7 @@ class Forms:
         if hasattr(cls, "__required_keys__"):
             mapping = self.named[hint, in_pydantic] = forms.MappingForm(dict, Form(str), self.any)
             mapping.name, mapping.members = cls.__name__, {name: of(each) for name, each in hints_of(hint).items()}
+            mapping.extra_items = _extra_items(cls)
             mapping.inner += tuple(mapping.members.values())
             return mapping
         if issubclass(cls, tuple) and hasattr(cls, "_make"):
@@ -593,6 +614,17 @@ def _distance(data: Any, form: Form, new_types: int) -> tuple[int, int, int]:
         differing = sum(type(data.get(name)) is not each.cls for name, each in fields.items())
         return len(data.keys() - fields.keys() - form.head.keys()), new_types, differing
     return 0, new_types, form.cls is not type(data)
+
+
+def _extra_items(cls: Any) -> Any:
+    """Return the type that a TypedDict or its bases declare for other keys: `Never` if it is closed, or None."""
+    if getattr(cls, "__closed__", None):
+        return Never
+    # `typing_extensions` may have a marker of its own.
+    if not str(extra := getattr(cls, "__extra_items__", NoExtraItems)).endswith("NoExtraItems"):
+        return type(None) if extra is None else extra
+    bases = [get_origin(each) or each for each in getattr(cls, "__orig_bases__", ())]
+    return next(filter(None, map(_extra_items, bases)), None)
 
 
 def _with_enum_values(hint: Any) -> Any:

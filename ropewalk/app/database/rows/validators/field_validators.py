@@ -80,7 +80,7 @@ class FieldChange:
         values = self._values
         try:
             after = self._run(values, self._names)
-        except (ValueError, TypeError, AttributeError):
+        except ValueError, TypeError, AttributeError:
             if not (excused := set(filter(self._refuses_own_output, self._rechecked | self._unknown))):
                 raise
             self._names -= excused
@@ -141,7 +141,7 @@ class FieldChange:
         if name in self._unknown or name in self._validated:
             try:
                 self._run(self._before or self._values, {name})
-            except (TypeError, AttributeError):
+            except TypeError, AttributeError:
                 # A parser, such as `text.split(",")`, was given its own result.
                 return _fits(self._form, name, self._values[name])
             except ValueError:
@@ -211,8 +211,10 @@ def converted(forms: Forms, form: RecordForm, name: str, value: Any) -> Any:
         return value
     try:
         if any(True for _ in nested_rows(value)):
-            for collection in (list, tuple, dict) if not has_fields(type(value)) else ():
-                if isinstance(value, dict) == (collection is dict) and _fits(form, name, collection(value)):
+            for collection in (list, tuple, dict, frozendict) if not has_fields(type(value)) else ():
+                if isinstance(value, Mapping) == issubclass(collection, Mapping) and _fits(
+                    form, name, collection(value)
+                ):
                     return collection(value)
         elif isinstance(form.rules, PydanticRules) and isinstance(value, bytes):
             return value

@@ -164,8 +164,8 @@ def _unstable(form: RecordForm, values: Values, derived: Values) -> set[str]:
 
 
 def _shares_items(value: Any, earlier: Any) -> bool:
-    if isinstance(value, dict) and isinstance(earlier, dict):
-        return len(differing(value, earlier)) < len(value)
+    if isinstance(value, dict | frozendict) and isinstance(earlier, dict | frozendict):
+        return len(differing(dict(value), earlier)) < len(value)
     return any(each in (contents(earlier) or ()) for each in contents(value) or ())
 
 
