@@ -29,4 +29,5 @@ def annotations_of(owner: Any) -> dict[str, Any]:
 
 def return_annotation(function: Callable[..., Any]) -> Any:
     """Return a function's return annotation, or `Any`. Those of its parameters may have undefined names."""
-    return get_annotations(function, format=Format.FORWARDREF).get("return", Any)
+    inner, outer = (get_annotations(each, format=Format.FORWARDREF) for each in (inspect.unwrap(function), function))
+    return (inner | outer).get("return", Any)
