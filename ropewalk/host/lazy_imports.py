@@ -32,13 +32,13 @@ def _is_library(placeholder: LazyImportType, namespace: dict[str, Any]) -> bool:
     """Return True if code that is not installed imports a whole package that is."""
     # Only this text has the name. With a dot, it may be that of a module's attribute.
     name = repr(placeholder).split("'")[1]
-    if "." in name or _is_installed(namespace.get("__file__")) or (spec := find_spec(name)) is None:
+    if "." in name or _is_installed(namespace.get("__file__") or "") or (spec := find_spec(name)) is None:
         return False
-    return all(map(_is_installed, spec.submodule_search_locations or [spec.origin]))
+    return all(map(_is_installed, spec.submodule_search_locations or [spec.origin or ""]))
 
 
-def _is_installed(file: str | None) -> bool:
-    return file is not None and "/lib/python" in file and "-packages/" in file
+def _is_installed(file: str) -> bool:
+    return "/lib/python" in file and "-packages/" in file
 
 
 def _is_lazy_module(name: str) -> bool:

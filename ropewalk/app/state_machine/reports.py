@@ -107,7 +107,8 @@ def rows_of(code: Registry, statement: str | Template, parameters: Sequence[obje
             raise AppUsageError(
                 "Each {…} of a t-string is a parameter. Give it no `!r` or format, and pass no others."
             )
-        statement, parameters = " ? ".join(statement.strings), statement.values
+        parameters = statement.values
+        statement = " ? ".join(statement.strings)
     if not isinstance(statement, str):
         raise AppUsageError('`app.sql` takes a statement as text, as in app.sql("SELECT count(*) FROM Seat").')
     values = [_parameter(each) for each in parameters]
