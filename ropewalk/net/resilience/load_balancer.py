@@ -75,9 +75,12 @@ class Member:
             return TargetHealth.EJECTED
         return TargetHealth.BUSY if now_s < self._busy_until_s else TargetHealth.SOUND
 
-    @property
-    def cost(self) -> float:
+    def cost(self, now_s: float) -> float:
         """Return the expected latency of one more request."""
+        if not self.under_way:
+            # Otherwise a target that was slow once would never be chosen, and so never be measured again.
+            idle_s = max(0, int(now_s - self._measured_at_s))
+            return self.latency_s * math.exp(-idle_s / LATENCY_MEMORY_S)
         return self.latency_s * (self.under_way + 1) if self.latency_s else float(self.under_way)
 
     def measure(self, latency_s: float, *, now_s: float) -> None:
@@ -130,7 +133,7 @@ class LoadBalancer:
             return None
         first = choices.pop(int(draws[0] * len(choices)))
         second = choices[int(draws[1] * len(choices))] if choices else first
-        return min(first, second, key=lambda number: self.members[number].cost)
+        return min(first, second, key=lambda number: self.members[number].cost(now_s))
 
     def begin(self, number: int) -> None:
         """Count a request to a target as in flight."""

@@ -184,3 +184,13 @@ def test_a_target_that_refuses_quickly_does_not_draw_requests_to_it() -> None:
 
 def test_no_target_is_chosen_if_all_are_excluded() -> None:
     assert LoadBalancer(2).choose(now_s=0.0, draws=(0.5, 0.5), excluded={0, 1}) is None
+
+
+def test_a_target_that_was_slow_once_is_tried_again_but_not_soon() -> None:
+    balancer, random, chosen = LoadBalancer(TARGETS), Random(1), []
+    tell(balancer, HealthSignal.WELL, latency_s=1.0)
+    for tenth in range(600):
+        chosen.append(target := balancer.choose(now_s=tenth / 10, draws=(random.random(), random.random())))
+        tell(balancer, HealthSignal.WELL, target=target, now_s=tenth / 10)
+    assert FIRST not in chosen[:300]
+    assert FIRST in chosen
