@@ -1,22 +1,26 @@
 """The checksum of a function's statements, by which a deploy notices an edited migration.
 
-Promise:    it is stored, and is the same in each version of Python. It ignores formatting, comments, docstrings,
-            annotations, the names of the function and its local variables, and the names and modules of classes.
+Promise:    it is stored, and `matches` accepts it from each version of Python. It ignores formatting, comments,
+            docstrings, annotations, the names of the function and its local variables, the names and modules of
+            classes, and whether an import is lazy.
 Not given:  noticing a change in a helper or a constant, which other code may share.
 Checked by: tests/app/database/evolution/test_edited_migrations.py
 """
 
 import ast
 import inspect
-from collections.abc import Callable
+from collections.abc import Callable, Collection
+from contextlib import suppress
 from functools import cached_property, lru_cache, partial
-from types import FunctionType, ModuleType
-from typing import Any, Final
+from types import FunctionType, LazyImportType, ModuleType
+from typing import Annotated, Any, Final, Union
 
 from ropewalk.core.codec import checksum
-from ropewalk.host.lazy_imports import variable_of
 
-_IGNORED: Final = frozenset(("ctx", "kind", "type_comment", "annotation", "returns", "simple"))
+_IGNORED: Final = frozenset(("ctx", "kind", "type_comment", "annotation", "returns", "simple", "is_lazy"))
+
+_TYPING_CLASSES: Final[tuple[tuple[object, ...], ...]] = ((Union,), (), (Annotated,))
+"""Which of `Union` and `Annotated` is a class: since Python 3.14, in 3.13, and before. Release 0.10.0 ran on all."""
 
 
 class FunctionBody:
@@ -35,30 +39,38 @@ class FunctionBody:
     @cached_property
     def checksum(self) -> str:
         """The checksum, or an empty text if the function has no source."""
-        return checksum(ascii(self._described(self._statements)).encode()).hex() if self._statements else ""
+        return self._checksum(_TYPING_CLASSES[0]) if self._statements else ""
 
-    def _described(self, node: Any) -> object:
+    def matches(self, stored: Collection[str]) -> bool:
+        """Return True if some version of Python has given these statements one of the stored checksums."""
+        return any(self._checksum(each) in stored for each in _TYPING_CLASSES)
+
+    def _checksum(self, typing_classes: tuple[object, ...]) -> str:
+        return checksum(ascii(self._described(self._statements, typing_classes)).encode()).hex()
+
+    def _described(self, node: Any, typing_classes: tuple[object, ...]) -> object:
+        described = partial(self._described, typing_classes=typing_classes)
         match node:
             case list():
-                return [self._described(each) for each in node]
+                return [described(each) for each in node]
             case ast.Constant():
                 return ascii(node.value)
             case ast.Name() if node.id in self._locals:
                 return self._locals.index(node.id)
-            case ast.Name() | ast.Attribute() if isinstance(self._global(node), type):
+            case ast.Name() | ast.Attribute() if _is_class(self._global(node), typing_classes):
                 return "class"
             case ast.Name():
                 return node.id
             case ast.Attribute() if isinstance(self._global(node.value), ModuleType):
                 return node.attr
             case ast.AnnAssign():
-                return self._described(ast.Assign([node.target], node.value or ast.Constant(None)))
+                return described(ast.Assign([node.target], node.value or ast.Constant(None)))
             case ast.JoinedStr():
                 # Some versions of Python add empty parts.
-                return ["f", *(self._described(each) for each in node.values if getattr(each, "value", None) != "")]
+                return ["f", *(described(each) for each in node.values if getattr(each, "value", None) != "")]
             case ast.AST():
                 fields = [(name, each) for name, each in sorted(ast.iter_fields(node)) if name not in _IGNORED]
-                parts = [(name, self._described(each)) for name, each in fields if each not in (None, [])]
+                parts = [(name, described(each)) for name, each in fields if each not in (None, [])]
                 return type(node).__name__, parts
         return node
 
@@ -66,7 +78,15 @@ class FunctionBody:
         """Return the value of a global name, or of an attribute of a module, or else None."""
         if isinstance(node, ast.Attribute) and isinstance(module := self._global(node.value), ModuleType):
             return getattr(module, node.attr, None)
-        return variable_of(self._function.__globals__, node.id) if isinstance(node, ast.Name) else None
+        value = self._function.__globals__.get(node.id) if isinstance(node, ast.Name) else None
+        if isinstance(value, LazyImportType):
+            with suppress(ImportError):
+                return value.resolve()
+        return value
+
+
+def _is_class(value: object, typing_classes: tuple[object, ...]) -> bool:
+    return value in typing_classes if value is Union or value is Annotated else isinstance(value, type)
 
 
 def _statements_of(function: FunctionType) -> list[ast.stmt]:

@@ -42,6 +42,8 @@ def edited_entries(stored: Schema, code: Registry) -> Iterator[str]:
         bodies = [each for other, each in applied.versions if other == options]
         if body in bodies or (bodies and "" in (body, *bodies)):
             continue
+        if bodies and code.chain.bodies[entry.number].matches(bodies):
+            continue
         remedy = f"Restore that entry, and append your change as migration {code.chain.number + 1}."
         had = f"The data has had migration {entry.number}"
         if entry.target != applied.target:

@@ -3,7 +3,9 @@
 import decimal
 from decimal import Decimal
 from functools import partial
+from typing import Annotated, Union
 
+import msgspec
 import pytest
 
 from ropewalk import App
@@ -112,6 +114,36 @@ def test_the_stored_sample_still_describes_its_entry():
     stored = decode_schema(SAMPLE)
     assert not list(edited_entries(stored, release(CENTS).app.code))
     assert list(edited_entries(stored, release(Migration(1, "Row", convert=to_mills)).app.code))
+
+
+def with_typing(x: int):
+    import math
+
+    return {"x": msgspec.convert(math.floor(x), Annotated[Union[int, str], "cents"])}  # noqa: UP007
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        pytest.param("fbb41a77fa931b709cee391d8a4ac4ad", id="3.11 and 3.12"),
+        pytest.param("101824249aa3720bab634328037353e7", id="3.13"),
+        pytest.param("287a07fcaaf1a4b728b7a9a88fb71169", id="3.14"),
+    ],
+)
+def test_an_entry_that_an_earlier_python_has_applied_is_not_edited(body):
+    stored = decode_schema(SAMPLE.replace(FunctionBody(to_cents).checksum.encode(), body.encode()))
+    assert not list(edited_entries(stored, release(Migration(1, "Row", convert=with_typing)).app.code))
+    assert list(edited_entries(stored, release(CENTS).app.code))
+
+
+@pytest.mark.parametrize(
+    ("imported", "name"), [("import decimal", "decimal.Decimal"), ("from decimal import Decimal", "Decimal")]
+)
+def test_an_import_that_becomes_lazy_is_no_edit(imported, name, tmp_path):
+    source = f"lazy {imported}\ndef convert(x):\n    cents = int({name}(x) * 100)\n    return {{'x': cents}}\n"
+    (file := tmp_path / "lazy.py").write_text(source)
+    exec(compile(source, file, "exec"), names := {})
+    assert FunctionBody(names["convert"]).checksum == FunctionBody(to_cents).checksum
 
 
 def test_a_lambda_has_the_checksum_of_its_own_expression():
