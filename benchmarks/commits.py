@@ -1,14 +1,23 @@
 """The source of another commit, with today's benchmarks, so that both sides of a comparison get the same load.
 
-Exports stay in `build/against`, with their compiled files. They use the dependencies that are installed today.
+Exports stay in `build/against`, with their compiled files. A comparison of speed runs both sides on today's Python
+and libraries. A test of an upgrade runs the old side as its users do, with `installed`.
+
+Checked by: tests/app/state_machine/deploys/test_last_release.py
 """
 
+import fcntl
 import os
+import re
 import shutil
 import subprocess
 import sys
 import tempfile
+import tomllib
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
+from typing import NamedTuple
 
 ROOT = Path(__file__).parents[1]
 EXPORTS = ROOT / "build" / "against"
@@ -16,16 +25,31 @@ BASELINE = "3ca85b60"
 """Release 0.4.0, against which some rows have their targets."""
 PREVIOUS = "3e9a859c"
 """Release 0.9.0."""
+LAST_RELEASE = "d38e3ce4"
+"""Release 0.10.0, from which users upgrade."""
 
 _HARNESS = ("row_process.py", "measures.py", "driving.py")
 _NO_EDITION = "edition: Literal[2027] | None = None"
+_EXTRAS = "fast,nats,postgresql"
+_TEST_PACKAGES = ("pydantic", "pytest")
+"""The further imports of the programs that tests run on an earlier release."""
+
+
+class Installation(NamedTuple):
+    """A source of Ropewalk, and the Python that runs it. Start that in the `tree`, or with it as PYTHONPATH."""
+
+    tree: Path
+    python: Path
+
+
+CHECKOUT = Installation(ROOT, Path(sys.executable))
 
 
 def resolve(name: str) -> str:
     """Return the short hash of a commit, branch or tag. Raises ValueError if there is none."""
     try:
         return _git("rev-parse", "--verify", "--short=8", "--end-of-options", f"{name}^{{commit}}").decode().strip()
-    except (subprocess.CalledProcessError, FileNotFoundError):
+    except subprocess.CalledProcessError, FileNotFoundError:
         raise ValueError(f"{name!r} is not a commit of this repository.") from None
 
 
@@ -46,7 +70,23 @@ def current() -> str:
 
 def tree_of(commit: str) -> Path:
     """Return a folder with the source of a commit."""
-    return _exported(commit, EXPORTS / commit)
+    tree = _exported(commit, EXPORTS / commit)
+    compile_tree(tree)
+    return tree
+
+
+def installed(commit: str) -> Installation:
+    """Return a commit on the oldest Python that it supports, with the libraries of its own `constraints.txt`.
+
+    The first call fetches them, that Python with micromamba. Other processes wait for it. Nothing is compiled.
+    """
+    tree, environment = _exported(commit, EXPORTS / commit), EXPORTS / f"{commit}-venv"
+    python = environment / "bin" / "python"
+    with _locked(environment):
+        if not (python.exists() and (environment / "ready").exists()):
+            _install(commit, environment)
+            (environment / "ready").touch()
+    return Installation(tree, python)
 
 
 def tree_for(commit: str, module: str) -> tuple[Path, str]:
@@ -56,6 +96,7 @@ def tree_for(commit: str, module: str) -> tuple[Path, str]:
     if subprocess.run(probe, cwd=tree, capture_output=True, check=False).returncode == 0:
         return tree, ""
     tree = _exported(commit, EXPORTS / f"{commit}-own-rows")
+    compile_tree(tree)
     for name in _HARNESS:
         shutil.copy(ROOT / "benchmarks" / name, tree / "benchmarks")
     return tree, f"{commit} can't import today's row, and ran its own: git diff {commit} benchmarks/rows/{module}.py"
@@ -72,17 +113,21 @@ def baseline_tree(commit: str = BASELINE) -> Path:
     return _with_benchmarks(tree_of(commit))
 
 
+def select_todays_rules(tree: Path) -> None:
+    """Make the edition the default of a release up to 0.9.0, so that both sides run an app under the same rules."""
+    source = tree / "ropewalk" / "app" / "application.py"
+    if source.exists() and _NO_EDITION in (text := source.read_text()):
+        # Another process may be importing it.
+        edited = source.with_suffix(f".{os.getpid()}")
+        edited.write_text(text.replace(_NO_EDITION, "edition: Literal[2027] | None = 2027"))
+        edited.replace(source)
+
+
 def _with_benchmarks(tree: Path) -> Path:
     unwanted = shutil.ignore_patterns("__pycache__")
     shutil.copytree(ROOT / "benchmarks", tree / "benchmarks", ignore=unwanted, dirs_exist_ok=True)
-    _select_todays_rules(tree / "ropewalk" / "app" / "application.py")
+    select_todays_rules(tree)
     return tree
-
-
-def _select_todays_rules(source: Path) -> None:
-    """Make the edition the default of a release up to 0.9.0, so that both sides run an app under the same rules."""
-    if source.exists() and _NO_EDITION in (text := source.read_text()):
-        source.write_text(text.replace(_NO_EDITION, "edition: Literal[2027] | None = 2027"))
 
 
 def _exported(commit: str, tree: Path) -> Path:
@@ -100,8 +145,41 @@ def _exported(commit: str, tree: Path) -> Path:
             shutil.rmtree(partial)
             if not tree.exists():
                 raise
-    compile_tree(tree)
     return tree
+
+
+def _install(commit: str, environment: Path) -> None:
+    settings = tomllib.loads(_git("show", f"{commit}:pyproject.toml").decode())
+    python = _conda_python(settings["project"]["requires-python"].removeprefix(">="))
+    subprocess.run([python, "-m", "venv", "--clear", environment], check=True)
+    # With their hashes, pip would want every package pinned in the command too.
+    pins = re.findall(r"(?m)^\w[^\\\n]*", _git("show", f"{commit}:constraints.txt").decode())
+    (constraints := environment / "constraints.txt").write_text("\n".join(pins))
+    (source := environment / "ropewalk.tar").write_bytes(_git("archive", "--prefix=ropewalk/", commit))
+    pip = [environment / "bin" / "pip", "install", "--quiet", "--disable-pip-version-check", "--no-compile"]
+    pip += ["--no-build-isolation", "--constraint", constraints]
+    for packages in [*settings["build-system"]["requires"], *_TEST_PACKAGES], [f"{source}[{_EXTRAS}]"]:
+        subprocess.run([*pip, *packages], env=os.environ | {"ROPEWALK_COMPILED": "0"}, check=True)
+    source.unlink()
+
+
+def _conda_python(version: str) -> Path:
+    prefix = EXPORTS / f"python{version}"
+    with _locked(prefix):
+        if not (prefix / "ready").exists():
+            shutil.rmtree(prefix, ignore_errors=True)
+            options = ["--yes", "--quiet", "--prefix", str(prefix), "--channel", "conda-forge"]
+            subprocess.run(["micromamba", "create", *options, f"python={version}"], check=True)
+            (prefix / "ready").touch()
+    return prefix / "bin" / "python"
+
+
+@contextmanager
+def _locked(folder: Path) -> Iterator[None]:
+    folder.parent.mkdir(parents=True, exist_ok=True)
+    with open(f"{folder}.lock", "w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
 
 
 def _git(*arguments: str) -> bytes:

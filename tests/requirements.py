@@ -21,6 +21,7 @@ from typing import Any, NoReturn, TypeVar
 
 import pytest
 
+from benchmarks import commits
 from ropewalk.extensions import why_uncompiled
 from ropewalk.testing.cluster.hosts import begin_apart
 from tests.preloaded import Forked
@@ -71,6 +72,16 @@ def require_extensions() -> None:
         pytest.skip(f"needs `make compile`: {reason}")
 
 
+def require_release(commit: str) -> commits.Installation:
+    """Return an earlier release on its own Python and libraries, or skip the test."""
+    require("micromamba")
+    try:
+        commits.resolve(commit)
+    except ValueError:
+        skip_as_impossible("this clone lacks the history of the releases")
+    return commits.installed(commit)
+
+
 def skip_as_impossible(reason: str) -> NoReturn:
     """Skip a test for lack of a privilege that no install can give. This is no failure, even with SKIPS=fail."""
     pytest.skip(_IMPOSSIBLE + reason)
@@ -106,7 +117,7 @@ def _allows_namespaces() -> bool:
     try:
         bridge = ["ip", "link", "add", "probe", "type", "bridge"]
         return subprocess.run(bridge, preexec_fn=begin_apart(), capture_output=True, check=False).returncode == 0
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return False
 
 

@@ -63,7 +63,7 @@ async def roll(cluster, load, release, calls):
 
 async def run(folder, partitions, calls, rate):
     with ExitStack() as stack:
-        cluster = AppCluster(folder, commits.ROOT, [], partitions, stack)
+        cluster = AppCluster(folder, commits.CHECKOUT, [], partitions, stack)
         load = Load(Orders(cluster))
         await cluster.servers.start_all()
         for node in NODES:

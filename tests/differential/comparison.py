@@ -3,20 +3,20 @@
 import json
 import os
 import subprocess
-import sys
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import zip_longest
 from pathlib import Path
 
-from benchmarks.commits import PREVIOUS, ROOT, baseline_tree
+from benchmarks.commits import PREVIOUS, ROOT, installed, select_todays_rules
 
 CONTEXT_CHARS = 400
 
 
 def released_histories(seeds: Sequence[int], calls: int) -> Iterator[list[str]]:
-    """Run histories on the release's source, in a process of their own."""
-    tree = baseline_tree(PREVIOUS)
-    command = [sys.executable, "-m", "tests.differential.histories", *map(str, (calls, *seeds))]
+    """Run histories on the release's source, with its own Python and libraries."""
+    tree, python = installed(PREVIOUS)
+    select_todays_rules(tree)
+    command = [python, "-m", "tests.differential.histories", *map(str, (calls, *seeds))]
     env = os.environ | {"PYTHONPATH": str(ROOT)}
     with subprocess.Popen(command, cwd=tree, env=env, stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None

@@ -34,8 +34,8 @@ from tests.differential import untidy
 Step = tuple[str, dict[str, Any]] | App
 """A call, or code to deploy."""
 
-INVALID_FIELD = re.compile(r"(?<=would be invalid).*?Nothing was changed")
-"""A refusal may name any of a row's invalid fields."""
+VARYING = re.compile(r"(?<=would be invalid).*?Nothing was changed| and no __dict__ for setting new attributes")
+"""A refusal may name any of a row's invalid fields. The release's Python has a shorter text for a missing slot."""
 
 SMALL = {
     "memtable_bytes": 6_000,
@@ -62,7 +62,7 @@ def history(seed: int, calls: int) -> Iterator[str]:
             if isinstance(step, App):
                 test.restart(app := step)
             else:
-                yield INVALID_FIELD.sub("", f"call {number}, {step}: {outcome(app, *step)}")
+                yield VARYING.sub("", f"call {number}, {step}: {outcome(app, *step)}")
             test.advance(seconds=1)
             if number % (100 if is_tpcc else 10) == 0 or number == len(steps):
                 after = dict(stored(test))

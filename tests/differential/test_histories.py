@@ -6,21 +6,18 @@ from itertools import chain
 
 import pytest
 
-from benchmarks.commits import PREVIOUS, resolve
+from benchmarks.commits import PREVIOUS
 from ropewalk.app.state_machine.state import AppState
 from tests.differential.comparison import first_difference, released_histories
 from tests.differential.histories import history
-from tests.requirements import skip_as_impossible
+from tests.requirements import require_release
 
 SEEDS, CALLS = (0, 1, 2, 3, 4, 6), 90
 
 
 @pytest.fixture(scope="module")
 def released():
-    try:
-        resolve(PREVIOUS)
-    except ValueError:
-        skip_as_impossible("this clone lacks the history of the releases")
+    require_release(PREVIOUS)
     return dict(zip(SEEDS, released_histories(SEEDS, CALLS), strict=True))
 
 

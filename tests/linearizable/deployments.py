@@ -4,7 +4,6 @@ import asyncio
 import os
 import signal
 import subprocess
-import sys
 from math import inf
 
 from benchmarks import commits
@@ -19,7 +18,6 @@ from tests.preloaded import Forked
 from tests.soak.nodes import kill, valid_attempts, workers_of
 from tests.waiting import Wait, until
 
-PREVIOUS_RELEASE = "d38e3ce4"
 PARTITIONS = 3
 SERVE = "serve", "tests.linearizable.counters:app", "--partitions", str(PARTITIONS)
 
@@ -51,26 +49,27 @@ class Server:
 
 
 class SkewedServer(Server):
-    """A server whose `clock` can be set. It starts with the Ropewalk in its `tree`."""
+    """A server whose `clock` can be set. It starts with the Ropewalk and the Python of its `installation`."""
 
-    tree = ROOT
+    installation = commits.CHECKOUT
 
     def __init__(self, folder, stack, *words):
         self.clock = clock_skew.ClockFile(folder / f"clock-{len([*folder.glob('clock-*')])}")
         super().__init__(folder, stack, *words)
 
     def start(self):
-        command = [sys.executable, "-m", clock_skew.__name__, str(self.clock.path), *self.words]
+        tree, python = self.installation
+        command = [python, "-m", clock_skew.__name__, str(self.clock.path), *self.words]
         with self.log.open("ab") as log:
             environment = os.environ | {"PYTHONPATH": str(ROOT)}
-            self.process = subprocess.Popen(command, cwd=self.tree, env=environment, stdout=log, stderr=log)
+            self.process = subprocess.Popen(command, cwd=tree, env=environment, stdout=log, stderr=log)
 
 
 class OldServer(SkewedServer):
     """A server of the previous release."""
 
     def __init__(self, *arguments):
-        self.tree = commits.tree_of(PREVIOUS_RELEASE)
+        self.installation = commits.installed(commits.LAST_RELEASE)
         super().__init__(*arguments)
 
 
@@ -236,13 +235,14 @@ class Upgrade(Followers):
         """Start the node that was stopped last, with this release."""
         [number] = {0, 1, 2} - {*self.running}
         server = self.servers[number]
-        server.tree = ROOT
+        server.installation = commits.CHECKOUT
         server.start()
         await server.wait_healthy()
         self.running, callers.absent = (0, 1, 2), None
 
     async def _old_leader(self, callers):
-        return await self._leader(callers, [number for number in range(3) if self.servers[number].tree != ROOT])
+        old = [number for number in range(3) if self.servers[number].installation != commits.CHECKOUT]
+        return await self._leader(callers, old)
 
     async def _stop(self, number, stop_signal, callers):
         self.running, callers.absent = [*{0, 1, 2} - {number}], callers.targets[number]

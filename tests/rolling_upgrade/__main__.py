@@ -1,6 +1,6 @@
 """Upgrade three nodes in turn under load: python -m tests.rolling_upgrade COMMIT.
 
-COMMIT is that of the previous release.
+COMMIT is that of the previous release, which runs on the oldest Python that it supports, with its own libraries.
 Each call goes to two nodes with one key, and some go again after each upgrade. The second node gets SIGKILL.
 Every call must take effect exactly once, and every retry must get the first reply.
 The replicas must agree, also while their releases differ.
@@ -155,14 +155,14 @@ async def check(cluster, load):
     await cluster.verify()
 
 
-async def run(name, old_tree, partitions, calls, rate, drains):
+async def run(name, old, partitions, calls, rate, drains):
     folder = Path(tempfile.mkdtemp(prefix="ropewalk-upgrade-"))
     for module in (tallies, wallets, orders, orders_client, echoes, trips, letters, parcels):
         shutil.copy(module.__file__, folder)
     click.echo(f"{name}: after a failure, the logs stay in {folder}.")
     arguments = WORKLOADS[name].command.format(partitions=partitions).split()
     with ExitStack() as stack:
-        cluster = Cluster(folder, old_tree, arguments, partitions, stack)
+        cluster = Cluster(folder, old, arguments, partitions, stack)
         load = Load(WORKLOADS[name](cluster))
         async with cluster.http:
             await upgrade(cluster, load, calls // load.workload.weight, rate / load.workload.weight, drains)
@@ -179,9 +179,9 @@ async def run(name, old_tree, partitions, calls, rate, drains):
 @click.option("--rate", default=40, show_default=True, help="Calls a second.")
 @click.option("--drain", is_flag=True, help="Drain the last old node, so that it runs beside new leaders.")
 def main(commit, only, partitions, calls, rate, drain):
-    old_tree = commits.tree_of(commits.resolve(commit))
+    old = commits.installed(commits.resolve(commit))
     for name in only or WORKLOADS:
-        asyncio.run(run(name, old_tree, partitions, calls, rate, drain))
+        asyncio.run(run(name, old, partitions, calls, rate, drain))
 
 
 if __name__ == "__main__":

@@ -23,9 +23,9 @@ RETRYABLE = (429, 503, 504)
 
 
 class Cluster:
-    def __init__(self, folder, old_tree, arguments, partitions, stack):
+    def __init__(self, folder, old, arguments, partitions, stack):
         self.folder, self.arguments, self.partitions, self.stack = folder, arguments, partitions, stack
-        self.trees = {"old": old_tree, "new": commits.ROOT}
+        self.installations = {"old": old, "new": commits.CHECKOUT}
         ports = iter(claim_ports(12))
         self.servers = LocalServers(folder, [Ports(next(ports), next(ports), next(ports)) for _ in NODES])
         stack.callback(self.servers.stop_all)
@@ -46,12 +46,13 @@ class Cluster:
         self.releases[node] = release
 
     def spawn(self, name, release, *arguments):
-        """Start Python with a release of Ropewalk."""
-        variables = self.variables | {"PYTHONPATH": str(self.trees[release]), "PROCESS_NAME": name}
+        """Start a release of Ropewalk on its own Python."""
+        tree, python = self.installations[release]
+        variables = self.variables | {"PYTHONPATH": str(tree), "PROCESS_NAME": name}
         with (self.folder / f"{name}.log").open("a") as log:
             print(f"Starting the {release} release.", file=log, flush=True)
             process = subprocess.Popen(
-                [sys.executable, *arguments],
+                [python, *arguments],
                 cwd=self.folder,
                 env=os.environ | variables,
                 stdout=log,

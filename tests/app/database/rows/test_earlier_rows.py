@@ -4,41 +4,27 @@ import json
 import os
 import re
 import subprocess
-import sys
-from pathlib import Path
 
 import pytest
 
+from benchmarks.commits import ROOT
 from ropewalk.app import Migration
 from ropewalk.app.database.rows.definitions import StoredTable
 from ropewalk.app.database.store.keys import END
 from ropewalk.app.state_machine.deploys.earlier_rows import unconverted_fields
 from tests.app import generated_rows
 from tests.app.generated_rows import BOX, UNDECIDED, generated_app, migrated_machine
-from tests.requirements import skip_as_impossible
+from tests.requirements import require_release
 
-ROOT = Path(__file__).parents[4]
 COMMITS = {"0.3.0": "4a3177f0", "0.4.0": "3ca85b60"}
-# Those releases do not run on Python 3.14, so `make newest-python` reads what an older Python has written.
-PYTHON = os.environ.get("EARLIER_PYTHON", sys.executable)
-
-
-@pytest.fixture(scope="module")
-def releases(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("releases")
-    for release, commit in COMMITS.items():
-        command = ["git", "archive", f"--prefix={release}/", commit, "ropewalk"]
-        if (archive := subprocess.run(command, cwd=ROOT, capture_output=True, check=False)).returncode:
-            skip_as_impossible("this clone lacks the history of the releases")
-        subprocess.run(["tar", "-x"], cwd=folder, input=archive.stdout, check=True)
-    return folder
 
 
 @pytest.fixture
-def run(releases, tmp_path, monkeypatch):
+def run(tmp_path, monkeypatch):
     def run(release, seed, *steps):
-        command = [PYTHON, "-P", generated_rows.__file__, str(seed), *steps]
-        output = subprocess.check_output(command, env=os.environ | {"PYTHONPATH": releases / release}, timeout=240)
+        tree, python = require_release(COMMITS[release])
+        command = [python, "-P", generated_rows.__file__, str(seed), *steps]
+        output = subprocess.check_output(command, env=os.environ | {"PYTHONPATH": tree}, timeout=240)
         return list(map(json.loads, output.splitlines()))
 
     monkeypatch.chdir(tmp_path)
