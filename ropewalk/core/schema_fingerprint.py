@@ -85,7 +85,7 @@ def _encoding_of(type_: object) -> bytes:
         return b""
     # Fields are encoded in their order. What is left out because it is the default stands in no schema.
     omits: dict[type, bool] = {}
-    _note_omits(msgspec.inspect.type_info(type_), omits)
+    _note_omits(msgspec.inspect.type_info(type_), omits, set())
     return _digest(msgspec.json.encode((schema, list(omits.values()))))
 
 
@@ -126,20 +126,21 @@ def _digest(described: bytes) -> bytes:
     return hashlib.sha256(described).digest()[:_BYTES]
 
 
-def _note_omits(described: object, omits: dict[type, bool]) -> None:
+def _note_omits(described: object, omits: dict[type, bool], seen: set[int]) -> None:
     """Record in `omits` whether each struct within a type has `omit_defaults` set."""
     match described:
         case msgspec.inspect.StructType(cls, fields):
             if cls not in omits:
                 omits[cls] = _config_of(cls).omit_defaults
-                _note_omits([field.type for field in fields], omits)
-        case msgspec.inspect.Type():
-            _note_omits(msgspec.structs.astuple(described), omits)
+                _note_omits([field.type for field in fields], omits, seen)
+        case msgspec.inspect.Type() if id(described) not in seen:
+            seen.add(id(described))
+            _note_omits(msgspec.structs.astuple(described), omits, seen)
         case list() | tuple():
             for part in described:
-                _note_omits(part, omits)
+                _note_omits(part, omits, seen)
         case msgspec.inspect.Field():
-            _note_omits(described.type, omits)
+            _note_omits(described.type, omits, seen)
 
 
 def _config_of(cls: type) -> "msgspec.structs.StructConfig":

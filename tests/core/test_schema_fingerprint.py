@@ -1,6 +1,7 @@
 """Two programs' digests are compared only where both encode alike."""
 
 from collections.abc import Mapping
+from dataclasses import dataclass
 from functools import partial
 
 import msgspec
@@ -40,6 +41,15 @@ def test_a_default_changes_no_fingerprint() -> None:
 
 def test_a_type_that_can_not_be_described_has_none() -> None:
     assert fingerprint(Mapping[bytes, complex]) == b""
+
+
+@dataclass
+class Comment:
+    replies: "list[Comment]"
+
+
+def test_a_dataclass_may_contain_itself() -> None:
+    assert fingerprint(Comment) not in (b"", fingerprint(struct(replies=list)))
 
 
 def test_the_module_of_a_function_with_arguments_is_its_own() -> None:
