@@ -1,7 +1,7 @@
 """The source of another commit, with today's benchmarks, so that both sides of a comparison get the same load.
 
 Exports stay in `build/against`, with their compiled files. A comparison of speed runs both sides on today's Python
-and libraries. A test of an upgrade runs the old side as its users do, with `installed`.
+and libraries if it can. A test of an upgrade runs the old side as its users do, with `installed`.
 
 Checked by: tests/app/state_machine/deploys/test_last_release.py
 """

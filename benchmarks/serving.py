@@ -91,6 +91,7 @@ def served(
     arguments: Sequence[object],
     *,
     cwd: Path = ROOT,
+    python: Path = Path(sys.executable),
     env: Mapping[str, str] = {},
     poll_s: float = 0.01,
     access: Path | None = None,
@@ -102,7 +103,7 @@ def served(
     """
     port = port or free_ports(1)[0]
     url, began = f"http://127.0.0.1:{port}", time.perf_counter()
-    command = [sys.executable, "-m", *map(str, arguments), "--port", str(port)]
+    command = [str(python), "-m", *map(str, arguments), "--port", str(port)]
     headers, tls = {}, None
     if access:
         if not access.exists():

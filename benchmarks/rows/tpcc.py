@@ -23,7 +23,7 @@ from typing import NamedTuple
 import msgspec
 import psycopg
 
-from benchmarks.commits import BASELINE, baseline_tree, compile_tree
+from benchmarks.commits import BASELINE, CHECKOUT, Installation, baseline_tree, compile_tree, installed
 from benchmarks.data_copies import clone_folder
 from benchmarks.debian import program
 from benchmarks.measures import Measure, Result, Setting
@@ -87,8 +87,12 @@ def run(setting: Setting) -> Result:
     programs = program("pgbench", package="postgresql-15", folder=postgresql.PROGRAMS).parent
     compile_tree(ROOT)
     with ExitStack() as stack, ThreadPoolExecutor(2) as pool:
-        trees = {commit: baseline_tree(commit) for commit in (BASELINE, _PREVIOUS_COMMIT)}
-        old_server, new_server = (serving(setting.folder / commit, tree) for commit, tree in trees.items())
+        releases = {
+            # Since Python 3.14 this release can't store a union, so these ratios include the gains of Python.
+            BASELINE: Installation(baseline_tree(BASELINE), installed(BASELINE).python),
+            _PREVIOUS_COMMIT: Installation(baseline_tree(_PREVIOUS_COMMIT), CHECKOUT.python),
+        }
+        old_server, new_server = (serving(setting.folder / commit, each) for commit, each in releases.items())
         with old_server as old, new_server as new:
             loading = pool.map(partial(populate, size=size), [old, new])
             peers, database = stack.enter_context(populated_peers(setting, size, programs, workers=(1, 2)))
@@ -96,9 +100,9 @@ def run(setting: Setting) -> Result:
         setting.tell("copying and warming")
         servers, warming = {}, []
         for number, (name, variant) in enumerate(_VARIANTS.items()):
-            tree, loaded = trees.get(variant.commit, ROOT), setting.folder / (variant.commit or _PREVIOUS_COMMIT)
+            loaded = setting.folder / (variant.commit or _PREVIOUS_COMMIT)
             copy = clone_folder(loaded, setting.folder / str(number))
-            servers[name] = stack.enter_context(serving(copy, tree, variant.env))
+            servers[name] = stack.enter_context(serving(copy, releases.get(variant.commit, CHECKOUT), variant.env))
             # The first round fills a small cache.
             if name != _AS_RELEASED:
                 warming.append(pool.submit(_warm, servers[name], size))
@@ -164,9 +168,12 @@ def path_of(name: str) -> str:
     return f"/queries/{name}" if name in ("order_status", "stock_level") else f"/commands/{name}"
 
 
-def serving(folder: Path, tree: Path = ROOT, env: Mapping[str, str] = {}) -> AbstractContextManager[Served]:
-    """Run our server with the source in `tree`."""
-    return served(["ropewalk", "serve", f"{_MODULE}:app", "--engine", f"sqlite:{folder}"], cwd=tree, env=env)
+def serving(
+    folder: Path, release: Installation = CHECKOUT, env: Mapping[str, str] = {}
+) -> AbstractContextManager[Served]:
+    """Run our server with a release of Ropewalk."""
+    command = ["ropewalk", "serve", f"{_MODULE}:app", "--engine", f"sqlite:{folder}"]
+    return served(command, cwd=release.tree, python=release.python, env=env)
 
 
 def populate(server: Served, size: Size) -> None:
