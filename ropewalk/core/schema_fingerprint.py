@@ -126,15 +126,22 @@ def _digest(described: bytes) -> bytes:
     return hashlib.sha256(described).digest()[:_BYTES]
 
 
-def _note_omits(described: object, omits: dict[type, bool], seen: set[int]) -> None:
+def _note_omits(described: object, omits: dict[type, bool], seen: set[type]) -> None:
     """Record in `omits` whether each struct within a type has `omit_defaults` set."""
     match described:
         case msgspec.inspect.StructType(cls, fields):
             if cls not in omits:
                 omits[cls] = _config_of(cls).omit_defaults
                 _note_omits([field.type for field in fields], omits, seen)
-        case msgspec.inspect.Type() if id(described) not in seen:
-            seen.add(id(described))
+        case (
+            msgspec.inspect.DataclassType(cls, fields)
+            | msgspec.inspect.TypedDictType(cls, fields)
+            | msgspec.inspect.NamedTupleType(cls, fields)
+        ):
+            if cls not in seen:
+                seen.add(cls)
+                _note_omits(fields, omits, seen)
+        case msgspec.inspect.Type():
             _note_omits(msgspec.structs.astuple(described), omits, seen)
         case list() | tuple():
             for part in described:
