@@ -4,7 +4,8 @@ import json
 import os
 import subprocess
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import zip_longest
+from itertools import takewhile, zip_longest
+from operator import eq
 from pathlib import Path
 
 from benchmarks.commits import PREVIOUS, ROOT, installed, select_todays_rules
@@ -29,7 +30,7 @@ def first_difference(released: Iterable[str], current: Iterable[str]) -> str:
     """Describe the first line in which two histories differ, or return an empty text."""
     for old, new in zip_longest(released, list(current), fillvalue="the end"):
         if old != new:
-            at = len(os.path.commonprefix([old, new]))  # noqa: RUF071 - these are not paths
+            at = len([*takewhile(bool, map(eq, old, new))])
             around = slice(max(0, at - CONTEXT_CHARS), at + CONTEXT_CHARS)
             return f"{old[:60]}…\n  0.9.0: {old[around]}\n  now:   {new[around]}"
     return ""
