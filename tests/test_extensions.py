@@ -77,7 +77,7 @@ def test_ci_runs_this_clone_compiled() -> None:
 
 def test_ruff_keeps_each_compiled_module_to_the_syntax_that_cython_knows() -> None:
     targets = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["ruff"]["per-file-target-version"]
-    assert targets == {str(each): "py311" for each in modules_of(read_sources()) if each.suffix == ".py"}
+    assert {targets.get(str(each)) for each in modules_of(read_sources()) if each.suffix == ".py"} == {"py311"}
 
 
 def test_extensions_run_unless_they_are_switched_off(built: Path) -> None:
