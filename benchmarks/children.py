@@ -44,7 +44,7 @@ class RunningRow:
             if not self._connection.poll(max(0.0, self._left_s)):
                 return Failure(f"it took longer than {self._bound_s:g} s")
             message: str | Result = self._connection.recv()
-        except (EOFError, ConnectionError):
+        except EOFError, ConnectionError:
             return Failure("its process ended without a result: what it said is above")
         self._left_s -= time.monotonic() - began
         return message

@@ -126,5 +126,5 @@ def _answers(url: str, tls: ssl.SSLContext | None) -> bool:
     try:
         with urllib.request.urlopen(url, context=tls):
             return True
-    except (urllib.error.URLError, ConnectionError):
+    except urllib.error.URLError, ConnectionError:
         return False

@@ -118,7 +118,7 @@ def _manifest() -> dict[str, dict[str, str]]:
         with open(os.path.join(_ROOT, FOLDER, MANIFEST), encoding="utf-8") as file:
             for kind, name, value in map(str.split, file):
                 tables[kind][name] = value
-    except (OSError, ValueError, KeyError):
+    except OSError, ValueError, KeyError:
         tables["module"].clear()
     return tables
 

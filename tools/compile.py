@@ -161,7 +161,7 @@ def _open_cache() -> Path | None:
         # Another user could plant code in a folder of theirs.
         if folder.stat().st_uid != os.geteuid() or not os.access(folder, os.W_OK):
             return None
-    except (OSError, RuntimeError):
+    except OSError, RuntimeError:
         return None
     for file in folder.iterdir():
         with suppress(OSError):

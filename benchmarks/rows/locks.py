@@ -95,5 +95,5 @@ def _is_healthy(url: str) -> bool:
     try:
         with urllib.request.urlopen(f"{url}/health", timeout=1.0) as answer:
             return bool(json.load(answer)["health"] == "true")
-    except (urllib.error.URLError, ConnectionError, TimeoutError):
+    except urllib.error.URLError, ConnectionError, TimeoutError:
         return False

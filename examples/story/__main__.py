@@ -28,7 +28,7 @@ if __name__ == "__main__":
         # Once the story has begun, it waits for a system that is away.
         try:
             httpx.get(f"{url.rstrip('/')}/health", timeout=30).raise_for_status()
-        except (httpx.HTTPError, httpx.InvalidURL):
+        except httpx.HTTPError, httpx.InvalidURL:
             sys.exit(f"No system is up at {url}. Start it, and wait until it says that it is up.")
     if httpx.get(f"{urls[0].rstrip('/')}/stock/lamp", timeout=30).is_success:
         sys.exit("This shop has had lamps before. Stop the three systems, delete their data, and start them again.")

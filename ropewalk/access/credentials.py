@@ -45,6 +45,6 @@ def token_in(authorization: bytes) -> str:
                 return value.strip().decode("ascii")
             case b"basic":
                 return b64decode(value.strip(), validate=True).partition(b":")[2].decode("ascii")
-    except (binascii.Error, UnicodeDecodeError):
+    except binascii.Error, UnicodeDecodeError:
         pass
     raise bad_credential("The Authorization header can't be read. Send `Bearer KEY`, or the key as Basic's password.")

@@ -56,7 +56,7 @@ def unseal(service: ServiceHandle, stored: str, *, purpose: str) -> str:
 
     try:
         return AESSIV(access.data_key).decrypt(b64decode(stored.removeprefix(SEALED)), [purpose.encode()]).decode()
-    except (InvalidTag, ValueError):
+    except InvalidTag, ValueError:
         raise Rejected(
             f"The {purpose} was sealed with another data.key than this node's. Restart the node with the original "
             f"key, or replace the {purpose}."

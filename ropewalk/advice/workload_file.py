@@ -260,7 +260,7 @@ def _line_of(text: str, place: Path) -> int | None:
         else:
             holder[place[-1]] = _MARK
         before, mark, _ = document.as_string().partition(_MARK)
-    except (TOMLKitError, LookupError):
+    except TOMLKitError, LookupError:
         return None
     if not mark and isinstance(inside, str):
         # A table without a line of its own, as in `a.b = 1`.

@@ -98,7 +98,7 @@ def zone_named(_: click.Context, __: click.Parameter, name: str | None) -> tzinf
     """Parse the option that gives the zone of a file's local times."""
     try:
         return None if name is None or name == "none" else UTC if name.upper() == "UTC" else ZoneInfo(name)
-    except (LookupError, ValueError, OSError):
+    except LookupError, ValueError, OSError:
         raise click.BadParameter(f"{name!r} is unknown. Use a name such as UTC or Europe/Berlin.") from None
 
 

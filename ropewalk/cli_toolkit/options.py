@@ -67,7 +67,7 @@ def _user() -> str:
     """Return the user's name. Raises UsageError if the user has only a number, as some containers do."""
     try:
         return getpass.getuser()
-    except (KeyError, OSError):
+    except KeyError, OSError:
         if os.environ.get("ROPEWALK_API_KEY") or os.environ.get("ROPEWALK_CLIENT_CERT"):
             # The node records the verified name instead.
             return f"uid {os.getuid()}"
@@ -99,7 +99,7 @@ def as_time_ns(_: click.Context, __: click.Parameter, text: str | None) -> int |
         if time.tzinfo is not None:
             return (time.astimezone(EPOCH.tzinfo) - EPOCH) // timedelta(microseconds=1) * 1_000
         problem = "has no time zone"
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         problem = "is not a time"
     raise click.BadParameter(f"{text!r} {problem}. Write 2027-01-05T14:04:00Z or 2027-01-05T15:04:00+01:00.")
 

@@ -635,7 +635,7 @@ async def _faster(desk: Desk, action: Action, fields: Fields) -> str:
     """Describe another operator's earlier action on the same target, or return an empty string."""
     try:
         history = await _history(desk, fields)
-    except (Rejected, NotAccepted):
+    except Rejected, NotAccepted:
         # It may be gone, or its partition does not answer. The result of the action is noted all the same.
         history = []
     for entry in reversed(history):

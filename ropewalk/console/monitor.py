@@ -222,7 +222,7 @@ class Monitor:
             async with asyncio.timeout(_ANSWER_S):
                 told = await self._cluster.notes(_ABOUT, b"")
             notes = [msgspec.msgpack.decode(each, type=NodeNote) for each in told]
-        except (RopewalkError, TimeoutError):
+        except RopewalkError, TimeoutError:
             # The servers of the cluster don't answer. This node still knows itself.
             notes = []
         now_s = asyncio.get_running_loop().time()
@@ -286,7 +286,7 @@ async def _can_write(partition: PartitionHandle) -> bool:
     try:
         async with asyncio.timeout(_WRITE_S):
             await partition.read_snapshot(lambda _, __: None, level=STRONG)
-    except (RopewalkError, TimeoutError):
+    except RopewalkError, TimeoutError:
         return False
     return True
 

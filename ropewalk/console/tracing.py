@@ -112,6 +112,6 @@ async def _elsewhere(http: httpx.AsyncClient, at: str, trace: str, access: Acces
         auth = login_of(address) if access else OperatorAuth(at, ClientCredentials(api_key=""))
         answer = await http.get(without_login(address), headers=headers, auth=auth)
         found = msgspec.json.decode(answer.content, type=list[StepOf]) if answer.is_success else []
-    except (httpx.HTTPError, httpx.InvalidURL, ValueError, RecursionError):
+    except httpx.HTTPError, httpx.InvalidURL, ValueError, RecursionError:
         return []
     return [each.span for each in found]

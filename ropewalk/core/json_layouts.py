@@ -84,7 +84,7 @@ def are_equal(first: bytes, second: bytes, layout: Layout) -> bool:
         return digest_of(first, layout) == digest_of(second, layout)
     try:
         return first == second or canonical(first, layout) == canonical(second, layout)
-    except (ValueError, LookupError, AttributeError, RecursionError, msgspec.MsgspecError):
+    except ValueError, LookupError, AttributeError, RecursionError, msgspec.MsgspecError:
         return False
 
 

@@ -39,7 +39,7 @@ def check_nesting(command: bytes) -> None:
         return
     try:
         level = [_PLAIN.decode(command)]
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         # Only its own type can decode it, such as a map whose keys are structs.
         return
     for _ in range(COMMAND_NESTING_MAX):

@@ -118,7 +118,7 @@ def _field_names(described: object, seen: list[object]) -> object:
 def _schema_of(type_: object) -> object:
     try:
         return _without_words(msgspec.json.schema(type_))
-    except (TypeError, ValueError, NotImplementedError):
+    except TypeError, ValueError, NotImplementedError:
         return None
 
 

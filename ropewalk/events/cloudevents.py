@@ -137,7 +137,7 @@ def trace_in(event: bytes) -> Mapping[str, str]:
 def _json(data: bytes) -> bytes | None:
     try:
         return _ENCODER.encode(msgspec.msgpack.decode(data))
-    except (msgspec.DecodeError, TypeError, ValueError):
+    except msgspec.DecodeError, TypeError, ValueError:
         return None
 
 

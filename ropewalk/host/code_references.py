@@ -72,7 +72,7 @@ def _names_in(source: Path, form: Form) -> Iterator[str]:
     """Yield the public top-level names of a source file that fit `form`. A file with an error has none."""
     try:
         statements = ast.parse(source.read_bytes()).body
-    except (OSError, SyntaxError, ValueError):
+    except OSError, SyntaxError, ValueError:
         return
     functions = [each for each in statements if isinstance(each, ast.FunctionDef)]
     if form == "MODULE:FUNCTION":

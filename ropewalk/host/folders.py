@@ -14,7 +14,7 @@ def exists(path: Path) -> bool:
     """Return True if a path exists. Raises OSError if that is unknown, where `Path.exists` would return False."""
     try:
         path.stat()
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return False
     return True
 

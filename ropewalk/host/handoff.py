@@ -144,6 +144,6 @@ def _resolve(outcomes: Iterable[tuple["asyncio.Future[Any] | Future[Any]", objec
                 future.set_exception(outcome)
             else:
                 future.set_result(outcome)
-        except (InvalidStateError, asyncio.InvalidStateError):
+        except InvalidStateError, asyncio.InvalidStateError:
             # Its caller has left.
             continue

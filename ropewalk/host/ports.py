@@ -57,6 +57,6 @@ def claim_port(port: int, *, holds: bool = True) -> bool:
 def _binds(unbound: socket.socket, port: int) -> bool:
     try:
         unbound.bind(("127.0.0.1", port))
-    except (OSError, OverflowError):
+    except OSError, OverflowError:
         return False
     return True

@@ -90,6 +90,6 @@ def _fault_of(body: bytes) -> str:
     except json.JSONDecodeError as error:
         found = repr(error.doc[error.pos]) if error.pos < len(error.doc) else "the end"
         return f"{error.msg} on line {error.lineno}, column {error.colno}, and found {found}"
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return ""
     return ""

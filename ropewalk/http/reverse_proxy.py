@@ -379,7 +379,7 @@ def _wait_s(request: Request, body: bytes) -> float:
         elif len(body) <= COMMAND_BYTES_MAX and b'"wait_s"' in body:
             given = msgspec.json.decode(decode(body), type=_Waiting).wait_s
         return min(DEADLINE_MAX_S, max(0.0, float(given or 0)))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         # The node will say what is wrong with it.
         return 0.0
 

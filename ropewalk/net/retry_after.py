@@ -23,7 +23,7 @@ def parse_retry_after(header: str, *, now_s: float) -> float | None:
         date = parsedate_to_datetime(header)
         # Section 5.6.7: a date without a zone is in UTC.
         at_s = date.replace(tzinfo=date.tzinfo or UTC).timestamp()
-    except (ValueError, TypeError, IndexError, OverflowError):
+    except ValueError, TypeError, IndexError, OverflowError:
         # The library's exception depends on where it gives up.
         return None
     return min(max(at_s - now_s, 0), _SECONDS_MAX)

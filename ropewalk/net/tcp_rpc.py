@@ -253,7 +253,7 @@ class Line(_Framed):
         """Wait for the peer's greeting, and close the connection if it doesn't come. Raises OSError if refused."""
         try:
             await self.ready
-        except (OSError, asyncio.CancelledError):
+        except OSError, asyncio.CancelledError:
             self.close()
             raise
 
@@ -347,7 +347,7 @@ class PeerConnections:
             address = await self._find(name)
             known = [line for line in self._lines.values() if line.is_open and line.key == address.key]
             line = known[0] if known else await open_line(address, self.group_keys)
-        except (NotAccepted, OutcomeUnknown):
+        except NotAccepted, OutcomeUnknown:
             again_s = _ABSENT_S
         except (OSError, msgspec.DecodeError) as error:
             LOG.debug("No direct connection to %s: %s", name, error)

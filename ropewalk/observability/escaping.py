@@ -52,7 +52,7 @@ def escape_record(record: logging.LogRecord) -> bool:
     """Escape a log record's message and traceback in place. As a logging filter, always return True."""
     try:
         message = record.getMessage()
-    except (TypeError, ValueError, KeyError):
+    except TypeError, ValueError, KeyError:
         # The arguments do not fit the format. Handlers report that; from a filter it would reach the caller.
         return True
     if (escaped := one_line(message)) != message:

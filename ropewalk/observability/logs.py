@@ -110,7 +110,7 @@ class _Sent(logging.Handler):
                     attributes=_raised(record),
                 )
             )
-        except (AttributeError, TypeError):
+        except AttributeError, TypeError:
             self.handleError(record)
 
 

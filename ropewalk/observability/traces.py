@@ -372,6 +372,6 @@ def _text(tag: bytes) -> str:
 def _read(command: bytes, kind: type[T]) -> T:
     try:
         return msgspec.msgpack.decode(command, type=kind)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         # Of a machine that reads its own bytes.
         return kind()

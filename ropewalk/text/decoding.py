@@ -85,7 +85,7 @@ def _codec_named(name: str) -> webencodings.Encoding:
     try:
         "a".encode(name)
         codec = codecs.lookup(name)
-    except (LookupError, ValueError):
+    except LookupError, ValueError:
         codec = None
     if codec is None or codec.name in _NOT_CHARSETS:
         raise UnreadableText(f"The encoding {name[:40]!r} is unknown. Use a name such as utf-8, cp1251 or shift_jis.")

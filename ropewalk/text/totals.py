@@ -103,7 +103,7 @@ class RunningSums:
         for place, mark in [*self._sums]:
             try:
                 self._sums[place, mark] += _sum_of([*filter(None, columns[place])], mark)
-            except (ValueError, ArithmeticError):
+            except ValueError, ArithmeticError:
                 del self._sums[place, mark]
         self._waiting, self._waiting_chars = [], 0
 

@@ -32,7 +32,7 @@ def test_damage_is_raised_even_if_the_service_catches_it():
     def count(state, command):
         try:
             return state[command.key]
-        except (KeyError, Damaged):
+        except KeyError, Damaged:
             return 0
 
     def add(state, entry):

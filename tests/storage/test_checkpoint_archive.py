@@ -373,7 +373,7 @@ def test_a_damaged_file_is_replaced_by_the_engine_s_copy(found: str, cluster: Cl
                 try:
                     assert await noted(a) == numbers
                     break
-                except (Damaged, NotAccepted):
+                except Damaged, NotAccepted:
                     assert on_disk
                     await pause()
             assert a.replicas[0].snapshot_failure is None

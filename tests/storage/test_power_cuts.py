@@ -149,7 +149,7 @@ def test_a_full_disk_refuses_writes_with_the_reason_and_loses_nothing(disk: Loop
         while number not in acknowledged:
             try:
                 await write(node, number)
-            except (NotAccepted, OutcomeUnknown):
+            except NotAccepted, OutcomeUnknown:
                 await pause()
 
     async def main() -> None:

@@ -41,7 +41,7 @@ class Load:
         ids = range(first, first + 10)
         try:
             statuses = post(connection, "/ledger/transfers", transfers(ids), answer=RESULT)["status"]
-        except (OSError, HTTPException):
+        except OSError, HTTPException:
             return False
         assert (statuses == TransferStatus.CREATED).all()
         with self._lock:

@@ -36,7 +36,7 @@ def enqueued_in(letter: bytes) -> queue.DetailedEnqueued | None:
     """Return the call in a dead letter's command, or None for another message."""
     try:
         return queue.ENQUEUED.decode(queue.TRANSFERS.decode(letter).value)
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeError, RecursionError:
         return None
 
 
@@ -58,7 +58,7 @@ def labels_of(letter: bytes) -> Labels:
     """Return the terms by which a dead letter is found. Its category is its command's name, if it is a call."""
     try:
         keys = {Term.ROW + queue.TRANSFERS.decode(letter).key: 0}
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeError, RecursionError:
         return Labels()
     enqueued = enqueued_in(letter)
     if enqueued is None:

@@ -126,7 +126,7 @@ def _protect_earlier(file: Path, new: Head) -> str | None:
     try:
         with file.open("rb") as stream:
             old = cast(Head, next(read_frames(iter(partial(stream.read, PIECE_BYTES), b""), where=str(file))))
-    except (Damaged, Rejected):
+    except Damaged, Rejected:
         return _keep(file, file.stat().st_mtime_ns)
     pairs = [(each, new.identities[name]) for name, each in old.identities.items() if name in new.identities]
     is_same_branch = bool(pairs) and all(before == now for before, now in pairs)

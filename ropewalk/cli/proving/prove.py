@@ -476,7 +476,7 @@ def _workers_end() -> Iterator[None]:
     """Terminate the workers if the block is interrupted or its results are no longer wanted."""
     try:
         yield
-    except (KeyboardInterrupt, GeneratorExit):
+    except KeyboardInterrupt, GeneratorExit:
         for worker in active_children():
             worker.terminate()
         raise

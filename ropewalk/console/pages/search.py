@@ -77,5 +77,5 @@ async def _has_key(node: Node, key: str) -> bool:
     try:
         async with asyncio.timeout(WAIT_S):
             return (await node.get(key, level=ANY_STALENESS, deadline_s=WAIT_S)).value is not None
-    except (RopewalkError, TimeoutError):
+    except RopewalkError, TimeoutError:
         return False

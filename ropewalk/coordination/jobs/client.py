@@ -161,7 +161,7 @@ async def may_be_paused(node: ServiceHandle, queue: str) -> bool:
     if own not in _PAUSED or now_s >= _PAUSED[own][0]:
         try:
             queues = await read(node, messages.ListQueues(), list[messages.QueueView], level=ANY_STALENESS)
-        except (NotAccepted, OutcomeUnknown):
+        except NotAccepted, OutcomeUnknown:
             return True
         _PAUSED[own] = now_s + _PAUSED_KNOWN_S, {each.name for each in queues if each.is_paused}
     return queue in _PAUSED[own][1]

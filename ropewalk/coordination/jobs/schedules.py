@@ -64,7 +64,7 @@ def check_schedule(settings: ScheduleSettings) -> None:
         raise invalid("overlap", settings.overlap, '"skip", "wait" or "allow"')
     try:
         ZoneInfo(settings.tz)
-    except (ZoneInfoNotFoundError, ValueError, TypeError, OSError):
+    except ZoneInfoNotFoundError, ValueError, TypeError, OSError:
         raise invalid("time zone", settings.tz, 'a name of the tz database, such as "Europe/Berlin"') from None
     advice = 'Use minute, hour, day of month, month and day of week, as in "0 2 * * *".'
     if not isinstance(settings.cron, str) or len(settings.cron.split()) != 5:

@@ -133,7 +133,7 @@ class _IdleWorkers:
         request = Request(NO_ID, encode_message(replace(waiter.poll, is_standing=True)))
         try:
             answers = self._replica.enqueue_here([request], deadline_s=DEADLINE_DEFAULT_S, priority=Priority.CRITICAL)
-        except (NotAccepted, Rejected):
+        except NotAccepted, Rejected:
             waiter.withdraw()
         else:
             waiter.submitted.set_result(_Submitted(answers, self._loop.time()))

@@ -441,7 +441,7 @@ class Worker:
                 except OutcomeUnknown:
                     # The next poll gets any jobs that were leased.
                     self._has_news.set()
-                except (NotAccepted, Rejected):
+                except NotAccepted, Rejected:
                     # `poll_for_ever` reports the fault.
                     continue
             await asyncio.sleep(again_s - self._loop.time())

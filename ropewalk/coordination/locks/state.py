@@ -107,7 +107,7 @@ def space_of(name: str) -> str:
     """
     try:
         return name.partition("/")[0]
-    except (AttributeError, TypeError):
+    except AttributeError, TypeError:
         raise invalid("name", name, "a text") from None
 
 

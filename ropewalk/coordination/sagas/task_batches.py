@@ -114,7 +114,7 @@ async def _at_partitions(
         own_places = places[numbers[index]]
         try:
             own_results = await call(partitions[index], [items[place] for place in own_places], deadline_s)
-        except (Rejected, NotAccepted, OutcomeUnknown):
+        except Rejected, NotAccepted, OutcomeUnknown:
             return
         for place, result in zip(own_places, own_results, strict=True):
             results[place] = result

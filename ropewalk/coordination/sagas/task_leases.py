@@ -81,7 +81,7 @@ async def lease_tasks(
                 if lease_s > _FIRST_LEASE_S:
                     await extend_leases(node, [task.name for task in tasks], lease_s=lease_s)
                 return tasks
-        except (asyncio.CancelledError, RopewalkError):
+        except asyncio.CancelledError, RopewalkError:
             extend_soon(node, [ARGUMENTS.decode(job.arguments).task for job in leased], lease_s=0.0)
             raise
         if now_s() >= until_s and (failures or not leased):

@@ -93,7 +93,7 @@ class TaskMirror:
                     # If events were missed, the next `catch_up` deals with it.
                     with suppress(Rejected):
                         await self._sagas.read_events(self._after, limit=1, wait_s=wait_s)
-                except (NotAccepted, OutcomeUnknown):
+                except NotAccepted, OutcomeUnknown:
                     await asyncio.sleep(_AGAIN_S)
         finally:
             self._after, self._open = None, {}

@@ -99,7 +99,7 @@ def with_transactions(
             return None
         try:
             command = decode_value(encode_message(command), type(command))
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             return None
         found = planned(command, rules)
         why_not = _unreadable(found, readable)

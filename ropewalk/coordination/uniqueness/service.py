@@ -85,7 +85,7 @@ async def claimed(
                 if isinstance(owned, Owned) and owned.owner != owner:
                     raise Problem(HTTPStatus.CONFLICT, "exists", taken.format(value=other, owner=owned.owner))
         yield
-    except (Rejected, NotAccepted):
+    except Rejected, NotAccepted:
         # After any other error it may be used, so it stays with its owner.
         await _settle(own, Settle(name, attempt, is_used=False))
         raise

@@ -83,7 +83,7 @@ def call_sites_of(workflow: CodeType) -> Mapping[int, bytes]:
         source = "".join(inspect.getblock(linecache.getlines(workflow.co_filename)[skipped:]))
         # The block lets a nested function keep its columns.
         tree = ast.parse("if True:\n" + source if source[:1].isspace() else "\n" + source)
-    except (SyntaxError, TokenError):
+    except SyntaxError, TokenError:
         return {}
     function = next((node for node in ast.walk(tree) if isinstance(node, ast.AsyncFunctionDef)), None)
     if function is None or function.name != workflow.co_name:

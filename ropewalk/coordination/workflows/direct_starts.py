@@ -52,7 +52,7 @@ async def start(node: ServiceHandle, journal: ServiceHandle, command: Start, opt
     holder = new_holder(attempt.worker)
     try:
         reply = await call_companion(journal, replace(command, holder=holder), options)
-    except (OutcomeUnknown, asyncio.CancelledError):
+    except OutcomeUnknown, asyncio.CancelledError:
         give_back(node, [command.id], holder)
         raise
     if isinstance(reply, Granted) and not attempt.begin(reply.job, {}):

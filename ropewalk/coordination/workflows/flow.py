@@ -443,7 +443,7 @@ def _open_parameters(function: Callable[..., Any], positional: int) -> list[str]
     """Return the parameters with a default and an option's name that so many positional arguments don't fill."""
     try:
         parameters = signature_of(function).parameters.values()
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         # Some built-in functions have no signature.
         return []
     return [

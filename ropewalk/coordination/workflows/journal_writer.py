@@ -90,7 +90,7 @@ class JournalWriter:
                     self._reject_first(error)
                 count_max = max(1, len(notes) // 2)
                 continue
-            except (NotAccepted, OutcomeUnknown):
+            except NotAccepted, OutcomeUnknown:
                 # A repeat changes nothing.
                 count_max = max(1, len(notes) // 2)
                 await asyncio.sleep(pause_s)

@@ -610,7 +610,7 @@ def plain(value: bytes) -> object:
     try:
         decoded = msgspec.json.decode(value[1:])
         msgspec.msgpack.encode(decoded)
-    except (ValueError, OverflowError, RecursionError):
+    except ValueError, OverflowError, RecursionError:
         return value[1:].decode(errors="backslashreplace")
     return decoded
 

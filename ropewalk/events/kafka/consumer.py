@@ -143,7 +143,7 @@ def _headers_of(message: Message) -> Mapping[str, bytes] | None:
     """Return the last value of each header, or None if a name is not UTF-8. A null value is empty."""
     try:
         headers = _read_headers(message)
-    except (UnicodeDecodeError, SystemError):
+    except UnicodeDecodeError, SystemError:
         return None
     if not headers:
         return _NO_HEADERS

@@ -39,7 +39,7 @@ def secret_key(secret: str) -> bytes:
     """Decode a secret into its key. Raises Rejected, without quoting the secret, if it is invalid."""
     try:
         key = base64.b64decode(secret.removeprefix(_PREFIX), validate=True)
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         raise Rejected(f"The secret is not Base64 after {_PREFIX}. Copy all of it.") from None
     if not SECRET_BYTES_MIN <= len(key) <= SECRET_BYTES_MAX:
         raise Rejected(f"The secret has {len(key)} bytes. Use {SECRET_BYTES_MIN} to {SECRET_BYTES_MAX} random ones.")

@@ -38,7 +38,7 @@ async def _purge(node: Node, body: PurgeRequest, _: CallOptions) -> Purged:
 def _time_ns(text: str) -> int:
     try:
         return max(0, (datetime.fromisoformat(text) - EPOCH) // timedelta(microseconds=1) * 1_000)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         raise bad_request(
             f"Invalid time {text[:100]!r}. Use `now`, or one with a zone: 2027-03-01T12:00:00Z."
         ) from None

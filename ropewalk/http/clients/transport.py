@@ -572,7 +572,7 @@ def error_of(response: httpx.Response) -> RopewalkError:
         told = msgspec.json.decode(response.content, type=dict[str, Any])
         kind, retry_after_s = str(told["type"]), float(told.get("retry_after_s", header_s or 1.0))
         status = HTTPStatus(response.status_code)
-    except (ValueError, TypeError, RecursionError, KeyError):
+    except ValueError, TypeError, RecursionError, KeyError:
         if header and response.status_code in _NO_ROOM:
             busy = Unavailable if response.is_server_error else NotAccepted
             detail = f"{response.url} answered {response.status_code}. Retry after {header_s} s."

@@ -157,7 +157,7 @@ def read(data: bytes) -> Datagram | None:
     """Decode a datagram, or return None if it is invalid."""
     try:
         return _datagrams.decode(data)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+    except msgspec.MsgspecError, UnicodeDecodeError, RecursionError:
         return None
 
 
@@ -168,5 +168,5 @@ def read_rumour(data: bytes) -> Rumour | None:
         return None
     try:
         return _rumours.decode(data)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+    except msgspec.MsgspecError, UnicodeDecodeError, RecursionError:
         return None

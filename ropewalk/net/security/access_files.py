@@ -81,7 +81,7 @@ def open_access_files(source: str | Path) -> AccessFiles:
     try:
         packed = base64.urlsafe_b64decode(encoded + "=" * (-len(encoded) % 4))
         return _PackedFiles(msgspec.json.decode(gzip.decompress(packed), type=dict[str, str]))
-    except (ValueError, OSError, EOFError, zlib.error, msgspec.DecodeError):
+    except ValueError, OSError, EOFError, zlib.error, msgspec.DecodeError:
         raise Rejected(
             "The access secret is incomplete or damaged. Use the whole line that `ropewalk access pack` prints."
         ) from None

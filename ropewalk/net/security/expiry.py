@@ -47,7 +47,7 @@ def certificates_in(pem: bytes) -> "list[x509.Certificate]":
 
     try:
         return x509.load_pem_x509_certificates(pem)
-    except (ValueError, x509.InvalidVersion):
+    except ValueError, x509.InvalidVersion:
         return []
 
 

@@ -193,7 +193,7 @@ def _is_own(given: str, host: str) -> bool:
     try:
         with socket.socket(socket.AF_INET6 if ":" in given else socket.AF_INET) as tried:
             tried.bind((ip_address(given).compressed, 0))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return True
 

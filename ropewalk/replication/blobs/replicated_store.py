@@ -162,7 +162,7 @@ class ReplicatedBlobStore(BlobStore):
             self._used_s[ref.address] = self._now_s()
             try:
                 return await self._local.open(ref)
-            except (Damaged, NotAccepted):
+            except Damaged, NotAccepted:
                 del self._fetches.outside[key]
         return self._fetches.follow_outside(key, sources, size=size)
 
@@ -242,7 +242,7 @@ class ReplicatedBlobStore(BlobStore):
             try:
                 await self._local.ref(ref.address)
                 return
-            except (KeyError, Damaged):
+            except KeyError, Damaged:
                 pass
         await self._fetches.whole(ref, patience_s=patience_s)
 

@@ -180,7 +180,7 @@ class ObjectCodec:
             if self._key:
                 return zlib.decompress(_cipher(self._key, prefix).decrypt(_NONCE, body, name.encode()))
             return zlib.decompress(body) if checksum(self._id, name.encode(), body) == prefix else None
-        except (InvalidTag, zlib.error):
+        except InvalidTag, zlib.error:
             return None
 
 

@@ -78,7 +78,7 @@ class ReplicaCalls:
         if (local := self._partitions().get(log)) is not None:
             try:
                 return await ask(self._rpc.name)
-            except (NotAccepted, OutcomeUnknown):
+            except NotAccepted, OutcomeUnknown:
                 if self._partitions().get(log) is local:
                     raise
         return await self.first_of(log, ask)

@@ -165,6 +165,6 @@ class StaleReads:
         """Return True if a leader responds. A query that is only slow must not run on every replica too."""
         try:
             await self._leader.ping()
-        except (NotAccepted, OutcomeUnknown):
+        except NotAccepted, OutcomeUnknown:
             return False
         return True

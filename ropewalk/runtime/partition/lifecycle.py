@@ -629,7 +629,7 @@ class PartitionLifecycle:
             self._step(ElectionEvent.PING_BLOCKED)
         except NotAccepted:
             self._report_failed_ping(ElectionEvent.PING_REFUSED, began_s=began_s)
-        except (OutcomeUnknown, TimeoutError):
+        except OutcomeUnknown, TimeoutError:
             # It may be busy. Then its records show that it is there.
             await self._catch_up()
             self._report_failed_ping(ElectionEvent.PING_TIMED_OUT, began_s=began_s)
@@ -652,7 +652,7 @@ class PartitionLifecycle:
             return False
         try:
             await self._elsewhere.ping()
-        except (Blocked, OutcomeUnknown):
+        except Blocked, OutcomeUnknown:
             return True
         except NotAccepted:
             return await self._heartbeats.is_busy(self.log_name, replica.partition.term)

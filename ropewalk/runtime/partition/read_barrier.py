@@ -30,7 +30,7 @@ class ReadBarrier:
         try:
             if not await is_set_within(self._reached, for_s):
                 raise NotAccepted(f"{self._log_name} did not finish its record within {for_s:.3g} s.")
-        except (NotAccepted, asyncio.CancelledError):
+        except NotAccepted, asyncio.CancelledError:
             self._remove(id_)
             raise
         return id_

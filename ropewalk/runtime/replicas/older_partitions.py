@@ -175,7 +175,7 @@ async def check_shared_messages(replicas: Mapping[str, LocalPartition]) -> None:
         try:
             async with asyncio.timeout_at(ends_s):
                 await suspect.read_snapshot(lambda *_: None, level=STRONG)
-        except (RopewalkError, TimeoutError):
+        except RopewalkError, TimeoutError:
             continue
         if suspect.partition is partition:
             counts = {**before, log: partition.mailbox.counts()}

@@ -268,7 +268,7 @@ class ReplicaSet:
             is_written = any(proves_written(each, number) for each in recovered)
             try:
                 partition = await self._open(service, self._identity(service, number))
-            except (RopewalkError, OSError):
+            except RopewalkError, OSError:
                 if is_written:
                     raise
                 # The node must start even if a split can't go on. `add` tries again, and reports the cause.

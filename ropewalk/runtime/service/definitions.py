@@ -41,7 +41,7 @@ def check_types(owner: str, **types: object) -> None:
             raise invalid(f"`{name}` of {owner}:", given, "a type, or a union such as Add | Reset")
         try:
             described, custom_types = _inspected(given) if _is_hashable(given) else _inspected.__wrapped__(given)
-        except (TypeError, NameError):
+        except TypeError, NameError:
             # An annotation may name a class that is defined later. The start reports what is still wrong then.
             continue
         for kind in custom_types:

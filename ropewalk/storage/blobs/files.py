@@ -308,7 +308,7 @@ class FileBlobs(BlobStore):
         try:
             reader = self._reader(known)
             reader.check()
-        except (Damaged, OSError):
+        except Damaged, OSError:
             # Who opens it is told why.
             return None
         return reader

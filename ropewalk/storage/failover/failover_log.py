@@ -183,7 +183,7 @@ class FailoverLog:
         try:
             async with IoTimeout(self._suspect_s + len(payload) * _SUSPECT_S_A_BYTE if is_urgent else None):
                 return await self._logs[side].append(payload)
-        except (NotAccepted, OutcomeUnknown, TimeoutError):
+        except NotAccepted, OutcomeUnknown, TimeoutError:
             return 0
 
     async def _first_answer(self, append: Append) -> tuple[int, int]:
@@ -213,7 +213,7 @@ class FailoverLog:
             with suppress(NotAccepted, OutcomeUnknown):
                 await self._begin(instead_of=course)
             return stream_failover.unread(self._claim)
-        except (NotAccepted, OutcomeUnknown):
+        except NotAccepted, OutcomeUnknown:
             return stream_failover.unread(self._claim)
         return stream_failover.read(self._claim, course)
 

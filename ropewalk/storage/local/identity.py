@@ -206,7 +206,7 @@ async def identify(register: IdentityRegister, names: Collection[str]) -> DataRe
     try:
         record = located(record, register)
         return await update_record(register, lambda stored: located(stored, register).including(names))
-    except (NotAccepted, OutcomeUnknown):
+    except NotAccepted, OutcomeUnknown:
         return record
 
 

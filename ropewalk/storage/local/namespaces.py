@@ -48,7 +48,7 @@ def lock_folder(folder: Path, namespace: str | None) -> FolderLock:
     try:
         with usable(folder):
             _bind(folder, namespace)
-    except (Rejected, NotAccepted):
+    except Rejected, NotAccepted:
         lock.release()
         raise
     return lock

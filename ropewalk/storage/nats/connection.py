@@ -312,7 +312,7 @@ async def connect(
         with suppress(Error), heeding_cancellation():
             await client.flush(_CONNECT_S)
         _check(msgspec.structs.replace(connection.server, max_payload=client.max_payload))
-    except (RopewalkError, asyncio.CancelledError):
+    except RopewalkError, asyncio.CancelledError:
         await connection.close()
         raise
     return connection

@@ -133,7 +133,7 @@ class Monitors:
                 name = variables.server_name
                 self._certificate_ends[name] = variables.tls_cert_not_after
             report = msgspec.json.decode((await http.get("/jsz")).content, type=ServerReport)
-        except (httpx.HTTPError, msgspec.DecodeError):
+        except httpx.HTTPError, msgspec.DecodeError:
             self._names.pop(address, None)
             return None
         self._names[address] = name

@@ -190,7 +190,7 @@ async def _has_blob(shelf: SegmentStore, name: str, size: int, expected: bytes) 
             state.update(blob.read(start, min(start + _PIECE_BYTES, size)))
             await asyncio.sleep(0)
         return state.digest() == expected and await shelf.sync(name) == expected
-    except (KeyError, Damaged):
+    except KeyError, Damaged:
         return False
 
 

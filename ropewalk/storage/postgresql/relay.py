@@ -156,7 +156,7 @@ class Relay:
         try:
             message = binascii.a2b_base64(notification)
             peer, number, is_from_caller = _ENVELOPE.unpack_from(message)
-        except (binascii.Error, struct.error):
+        except binascii.Error, struct.error:
             return
         id_ = _TunnelId(peer, number, not is_from_caller)
         packet = message[_ENVELOPE.size :]

@@ -218,7 +218,7 @@ def _check_format(body: bytes, where: str) -> None:
     """Raise Rejected if the backup's header has an unsupported format version."""
     try:
         format_ = msgspec.msgpack.decode(body)[1]
-    except (msgspec.DecodeError, LookupError, TypeError):
+    except msgspec.DecodeError, LookupError, TypeError:
         format_ = None
     if format_ not in (FORMAT, FORMAT_WITH_BLOBS):
         raise Rejected(

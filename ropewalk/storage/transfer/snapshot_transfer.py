@@ -43,7 +43,7 @@ async def check_name(switchboard: RpcTransport, name: str, *, member: str) -> No
     for _ in range(_NAMESAKE_TRIES):
         try:
             await switchboard.ask(name, msgspec.msgpack.encode(_Wanted()), deadline_s=_NAMESAKE_S)
-        except (NotAccepted, OutcomeUnknown):
+        except NotAccepted, OutcomeUnknown:
             return
         # It may be the process before this one, which is just stopping.
         await asyncio.sleep(_NAMESAKE_S)
@@ -57,7 +57,7 @@ async def snapshots_of(switchboard: RpcTransport, name: str, *, deadline_s: floa
     """Return the positions of a member's snapshots, or None if it does not respond."""
     try:
         answer = await switchboard.ask(name, msgspec.msgpack.encode(_Wanted()), deadline_s=deadline_s)
-    except (NotAccepted, OutcomeUnknown):
+    except NotAccepted, OutcomeUnknown:
         return None
     return msgspec.msgpack.decode(answer, type=_Piece).positions
 

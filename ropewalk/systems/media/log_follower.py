@@ -144,7 +144,7 @@ class Elsewhere:
         request = ForwardedRequest("GET", f"{_PATH}?{query}&chunks=true".encode(), wait_s=wait_s, is_peer=True)
         try:
             response = await self._publisher.answer(request, deadline_s=wait_s + _ANSWER_S)
-        except (NotAccepted, OutcomeUnknown):
+        except NotAccepted, OutcomeUnknown:
             # A publisher that has been secured can't even answer 401 without TLS.
             for url in [each for each in self._publisher.urls if each.startswith("http:")]:
                 if await asyncio.to_thread(tls_needed, url):

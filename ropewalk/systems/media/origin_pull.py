@@ -98,7 +98,7 @@ async def is_other_server(http: httpx.AsyncClient) -> bool:
     except httpx.TransportError:
         # It may be a node that starts later.
         return False
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return True
     return False
 

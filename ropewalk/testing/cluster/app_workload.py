@@ -141,7 +141,7 @@ class AppWorkload:
         try:
             # A strong read would add a record, and the log would never come to rest.
             read = await RemotePartition(self._queue, switchboard).read(_LIST_QUEUES, level=ANY_STALENESS)
-        except (NotAccepted, OutcomeUnknown):
+        except NotAccepted, OutcomeUnknown:
             return False
         return not any(each.waiting or each.running for each in _QUEUES.decode(read.answer))
 

@@ -507,7 +507,7 @@ class _Run:
         level, after = self._random.choice(levels)
         try:
             read = await callers.read(log, query, level=level, deadline_s=_ANSWER_S)
-        except (NotAccepted, OutcomeUnknown):
+        except NotAccepted, OutcomeUnknown:
             return
         self._histories[log].seen.append(Seen(query, read.answer, read.position, after))
 

@@ -227,7 +227,7 @@ class _Watched:
         """Raise ServiceFault if a command wrote its key in a partition that does not own the key."""
         try:
             key = self._key(command)
-        except (AttributeError, LookupError, TypeError):
+        except AttributeError, LookupError, TypeError:
             # Only what callers say must have a key.
             return
         if key in applied.writes and self._place.partition_of(key) != self._place.partition:

@@ -187,7 +187,7 @@ class _Workflows(SimulatedCluster):
             if (node := self.random.choice(self.hosts).node) is not None:
                 try:
                     return await request(node)
-                except (NotAccepted, OutcomeUnknown):
+                except NotAccepted, OutcomeUnknown:
                     self.counts["unknown"] += 1
             await asyncio.sleep(0.2)
 

@@ -147,7 +147,7 @@ def is_found() -> bool:
     for _ in range(30):
         try:
             run([Step(random.choice(verbs), random.randrange(10_000)) for _ in range(60)])
-        except (AssertionError, Bug):
+        except AssertionError, Bug:
             return True
     return False
 

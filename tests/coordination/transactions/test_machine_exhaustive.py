@@ -124,7 +124,7 @@ def is_found() -> bool:
     for plan in plans(30):
         try:
             run(plan)
-        except (AssertionError, KeyError):
+        except AssertionError, KeyError:
             return True
     return False
 

@@ -109,7 +109,7 @@ class Receiver:
 async def _message(reader: asyncio.StreamReader) -> Got | None:
     try:
         head = (await reader.readuntil(b"\r\n\r\n")).decode()
-    except (asyncio.IncompleteReadError, ConnectionError):
+    except asyncio.IncompleteReadError, ConnectionError:
         return None
     lines = [line.split(": ", 1) for line in head.split("\r\n")[1:] if line]
     headers = {name.lower(): value for name, value in lines}

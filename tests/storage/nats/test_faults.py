@@ -190,7 +190,7 @@ async def nothing_acknowledged_moves_or_is_lost(open_engine: Callable[[], Rename
                 try:
                     told[await log.append(payload)] = payload
                     break
-                except (NotAccepted, OutcomeUnknown):
+                except NotAccepted, OutcomeUnknown:
                     await pause()
 
     await asyncio.gather(*(write(log, name) for name, log in enumerate(logs)))

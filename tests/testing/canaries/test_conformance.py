@@ -26,7 +26,7 @@ def broken_checks() -> list[str]:
         engine = MemoryEngine()
         try:
             asyncio.run(check(lambda engine=engine: engine))  # type: ignore[misc]
-        except (AssertionError, ExceptionGroup, Damaged):
+        except AssertionError, ExceptionGroup, Damaged:
             failed.append(check.__name__)
     return failed
 

@@ -52,7 +52,7 @@ def test_a_planted_loss_is_found(
 def fails(seed: int) -> bool:
     try:
         losses(seed)
-    except (AssertionError, TimeoutError):
+    except AssertionError, TimeoutError:
         return True
     return False
 

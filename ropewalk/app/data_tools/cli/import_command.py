@@ -219,7 +219,7 @@ class _Import:
                         self._send_cycle(cycle)
                         self._unconfirmed = 0
             self._save(has_ended=True)
-        except (KeyboardInterrupt, NotDone):
+        except KeyboardInterrupt, NotDone:
             perhaps = f", and perhaps up to {self._unconfirmed:,} more" if self._unconfirmed else ""
             warn(
                 f"Stopped after importing {_rows(self.counts.imported)}{perhaps}. "

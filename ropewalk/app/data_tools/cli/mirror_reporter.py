@@ -46,7 +46,7 @@ class MirrorReporter:
         with open_command_client(self._url) as client:
             try:
                 return bool(client.post(REPORTS_PATH, report, receipt, within_s=_ANSWER_S)["known"])
-            except (Refusal, WrongService):
+            except Refusal, WrongService:
                 if not self.app:
                     raise
             # The URL may be that of a node with several services.

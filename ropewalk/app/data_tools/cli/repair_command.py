@@ -402,7 +402,7 @@ def _apply(plan: RepairPlan, report: "_Report") -> bool:
     try:
         _run(plan.apply(), f"Repair {state.id}", plan.size, state.position)
         record = plan.finish()
-    except (KeyboardInterrupt, NotDone):
+    except KeyboardInterrupt, NotDone:
         warn(f"Stopped after at least {state.position:,} rows. Run the same command again, or use --undo {state.id}.")
         raise
     skipped = report.skipped(plan.skipped())

@@ -76,7 +76,7 @@ def _text_of(desk: Desk, app: str, key: KeyRuns) -> str | None:
         return None
     try:
         [text] = map(str, decode_key(bytes.fromhex(key.key)))
-    except (InvalidKey, ValueError):
+    except InvalidKey, ValueError:
         return None
     return text if masked_text(text) == text else None
 

@@ -89,7 +89,7 @@ async def open_row(desk: Desk, asked: Asked) -> RowView:
     node, key = desk.sources.services[app], await desk.cursor_in(text) or b""
     try:
         first_value(key)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise not_found("This link is invalid or has expired. Look the row up in its table.") from None
     return RowView(path, node, tables[name], key, await row_history(node, name, key))
 

@@ -103,7 +103,7 @@ async def _check_current(machine: AppMachine, url: str) -> bool:
             is_stranger = not link.cursor.token and await has_served_data(url, machine.name)
     except NotLinked:
         return True
-    except (NotAccepted, Rejected, TimeoutError):
+    except NotAccepted, Rejected, TimeoutError:
         return link.has_ended or all(name not in tables or tables[name].follows for name in link.tables)
     if moved:
         raise Rejected(

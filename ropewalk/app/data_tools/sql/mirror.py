@@ -374,7 +374,7 @@ class SqlMirror:
         values = {column: missing.get(column, NULL) for column in layout.columns if column not in old.columns}
         try:
             cells = {column: converter.cell(column, json) for column, json in values.items()}
-        except (Inexact, ValueError, TypeError, ArithmeticError):
+        except Inexact, ValueError, TypeError, ArithmeticError:
             raise _Outdated(f"A new field of {name} has a default that its column can't hold.") from None
         self._target.add_columns(name, layout, cells)
         self._target.reindex(name, old.indexes, layout.indexes)

@@ -420,7 +420,7 @@ def connection_options(url: str) -> dict[str, Any]:
         options: dict[str, Any] = {**_DEFAULTS, **conninfo_to_dict(url), "client_encoding": "utf8"}
         if "@" in options.get("host", "") or not re.fullmatch(r"[0-9,]*", options.get("port", "")):
             raise ValueError("a part of the password was read as the server")
-    except (psycopg.Error, ValueError):
+    except psycopg.Error, ValueError:
         # libpq's messages would quote the password.
         advice = " ".join(_option_problems(place)) or "Check its options, and percent-encode its password."
         raise Rejected(f"{place} is invalid. {advice}") from None
@@ -431,7 +431,7 @@ def _option_problems(place: str) -> Iterator[str]:
     for option in place.partition("?")[2].split("&"):
         try:
             conninfo_to_dict(f"postgresql://?{option}")
-        except (psycopg.Error, ValueError):
+        except psycopg.Error, ValueError:
             remedy = "Use `sslmode=` instead." if option.startswith("ssl=") else "Correct or remove it."
             yield f"libpq doesn't accept its option `{option}`. {remedy}"
 

@@ -72,7 +72,7 @@ def _seconds(value: object) -> float:
 def _number(kind: ColumnType, value: object) -> Any:
     try:
         return CONVERTERS[kind](value)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         if isinstance(value, int):
             raise Inexact(stand_in(Decimal(value)), str(value)) from None
         raise

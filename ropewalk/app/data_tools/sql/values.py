@@ -104,7 +104,7 @@ class RowConverter:
                 values.append(None if (value := row.get(column)) is None else convert(value))
             except Inexact as inexact:
                 values.append(self._keep(key, column, inexact))
-            except (ValueError, TypeError, ArithmeticError):
+            except ValueError, TypeError, ArithmeticError:
                 values.append(self._misfit(key, column, value))
         return values
 

@@ -145,7 +145,7 @@ class Placement:
             low = descending(low) if space.index.definition.is_descending(0) else low
         try:
             value = first_value(low + _PADDING)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             return range(self.partitions)
         if len(value) <= len(low) and stop.startswith(start[: skipped + len(value)]):
             return (owner_of(value, self.partitioning),)

@@ -185,7 +185,7 @@ class Column:
             raise _Misfit(_OTHER_TYPE)
         try:
             fitted = self._nested(present, has_tags=has_tags) if self._members else self._scalars(present, classes)
-        except (ValueError, ArithmeticError):
+        except ValueError, ArithmeticError:
             raise _Misfit(_OTHER_TYPE) from None
         if fitted is present or present is values:
             return values if fitted is present else fitted

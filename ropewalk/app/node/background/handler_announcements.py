@@ -75,7 +75,7 @@ async def _try_to_announce(code: Registry, inbox: PartitionHandle) -> bool:
         await store_marks(inbox, Positions({}), marks)
         if code.topic_handlers:
             await _announce_kinds(code, inbox, deployed)
-    except (NotAccepted, OutcomeUnknown):
+    except NotAccepted, OutcomeUnknown:
         return False
     return True
 

@@ -338,7 +338,7 @@ class CallBatcher(msgspec.Struct, dict=True):
         )
         try:
             decoded = _OUTCOMES.decode(response.content)
-        except (ValueError, RecursionError, msgspec.MsgspecError):
+        except ValueError, RecursionError, msgspec.MsgspecError:
             decoded = None
         if decoded is None or len(decoded.outcomes) != len(calls):
             raise ForeignAnswer(f"{request.path} was answered, but not as Ropewalk does. Check the URL.")

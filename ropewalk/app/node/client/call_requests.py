@@ -52,7 +52,7 @@ def reply_in(body: bytes, function: Function[Any, Any]) -> bytes | None:
     """Return the encoded reply in the body of a successful response, or None if it has another form."""
     try:
         return RESULT + bytes(_MEMBERS.decode(body)[result_member(function)])
-    except (ValueError, KeyError, msgspec.MsgspecError):
+    except ValueError, KeyError, msgspec.MsgspecError:
         return None
 
 

@@ -126,7 +126,7 @@ class Session:
             try:
                 self._store.catch_up()
                 reply = self._run(encode_query(call, caller))
-            except (ChangesLost, RopewalkError):
+            except ChangesLost, RopewalkError:
                 # It may be long, or fail only here. The next permit has it again.
                 permit.queries.discard(name)
                 return None

@@ -336,6 +336,6 @@ def _name_in(request: Request, attempter: Attempter) -> str:
     """Return the name of a request's function, or an empty text unless it is a caller's command of the app."""
     try:
         call = messages.STAMPED_CALLS.decode(request.command)
-    except (msgspec.DecodeError, UnicodeError):
+    except msgspec.DecodeError, UnicodeError:
         return ""
     return call.name if call.name in attempter.meters and (not call.seed or run_in(call.seed)) else ""

@@ -136,7 +136,7 @@ class Shortcuts:
             inclusions = [getattr(each, "include_context", None) for _, routes in inspected for each in routes]
             holders = [*inclusions, *(router for router, _ in inspected)]
             self._has_form_limits = any(getattr(each, "form_limits", None) for each in holders)
-        except (AttributeError, LookupError, TypeError, ValueError):
+        except AttributeError, LookupError, TypeError, ValueError:
             LOG.debug("The routes of this FastAPI can't be read, so its router gets all requests.", exc_info=True)
             shortcuts = {}
         self._shortcuts, self._inspected = shortcuts, inspected

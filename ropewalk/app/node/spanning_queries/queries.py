@@ -208,7 +208,7 @@ class QueryCoordinator:
                 map_version = map_version_of(self.home)
                 try:
                     return await self._read_in_slices(query, become_report)
-                except (MissingPartitions, TooManyReports):
+                except MissingPartitions, TooManyReports:
                     raise
                 except (NotAccepted, Damaged) as error:
                     loss, losses = error, losses + 1

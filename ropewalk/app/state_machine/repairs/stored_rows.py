@@ -54,7 +54,7 @@ def read_row(transaction: Transaction, table: StoredTable, key: bytes) -> tuple[
             if json and (table.codec.encoding or table.schema.unknown):
                 json = _encoded_json(transaction, table, key)
             return (json, checksum(json)) if json else (b"", b"")
-    except (UnreadableRow, UnknownMember):
+    except UnreadableRow, UnknownMember:
         pass
     fields = table.renamed_fields(cast(bytes, transaction.store.get(table.prefix + key)))
     return b"", checksum(msgspec.json.encode(fields))

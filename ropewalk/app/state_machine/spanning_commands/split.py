@@ -104,6 +104,6 @@ def key_of_dead_letter(command: bytes) -> str | None:
     """Return the partition key of a failed enqueued command, or None for another message."""
     try:
         key = queue.ENQUEUED.decode(queue.TRANSFERS.decode(command).value).call.partition_key
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return None
     return None if key == INBOX else key

@@ -163,7 +163,7 @@ def _sites(url: str) -> dict[str, str]:
         try:
             with open_command_client(at, sends_key=at == url) as client:
                 exchange = client.get("/exchange", json_with(site=str, peers=[json_with(site=str, url=str)]))
-        except (NotDone, Denied):
+        except NotDone, Denied:
             if at == url:
                 raise
             continue

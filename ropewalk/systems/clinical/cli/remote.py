@@ -124,7 +124,7 @@ class RemoteServer:
         base = self._http.base_url
         try:
             url = (page or base).join(link)
-        except (httpx.InvalidURL, ValueError):
+        except httpx.InvalidURL, ValueError:
             url = httpx.URL()
         if not f"{url.copy_with(query=None)}/".startswith(str(base)) or "/../" in f"{unquote(url.path)}/":
             raise click.ClickException(
@@ -184,7 +184,7 @@ def issues_in(outcome: bytes, severities: tuple[str, ...] = ("fatal", "error", "
     """Return the texts of an OperationOutcome's issues, or none if it is something else."""
     try:
         issues = msgspec.json.decode(outcome, type=_Outcome).issue
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeError, RecursionError:
         return []
     return [printable(it.diagnostics or it.details.text or it.code) for it in issues if it.severity in severities]
 

@@ -69,7 +69,7 @@ def _quickly(body: bytes) -> Any:
     try:
         found = _QUICK_DECODER.decode(body)
         is_whole = body.count(b":") == _ENCODER.encode(found).count(b":") and b"\\u003" not in body
-    except (msgspec.MsgspecError, ValueError, InvalidOperation, RecursionError):
+    except msgspec.MsgspecError, ValueError, InvalidOperation, RecursionError:
         return None
     return found if is_whole else None
 
@@ -199,7 +199,7 @@ def _fault_of_word(word: str) -> str:
         return ""
     try:
         Decimal(word) if set(word) & set(".eE") else int(word)
-    except (ValueError, InvalidOperation):
+    except ValueError, InvalidOperation:
         return "This number is too large"
     return ""
 

@@ -447,7 +447,7 @@ def time_span(text: str) -> tuple[int, int] | None:
                 days = _DAYS[month - 1] + (month == 2 and _is_leap(year))
             case _:
                 days = 1
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
     return first * DAY_MS, (first + days) * DAY_MS
 

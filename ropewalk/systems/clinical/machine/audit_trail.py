@@ -135,7 +135,7 @@ def verified(lines: Iterable[bytes]) -> tuple[int, str, str]:
         try:
             line = Line(f"{event.decode()}}}")
             number = number_of(msgspec.json.decode(line.event).get("id", "")) if mark else 0
-        except (ValueError, AttributeError):
+        except ValueError, AttributeError:
             number = 0
         if number == 0:
             return count, before, "It was altered: it is no event with a seal."

@@ -141,7 +141,7 @@ class Notifier:
         while True:
             try:
                 error = await attempt()
-            except (NotAccepted, OutcomeUnknown):
+            except NotAccepted, OutcomeUnknown:
                 # The site is busy or electing a leader, which says nothing about the subscription.
                 await asyncio.sleep(_OWN_FAULT_PAUSE_S)
                 continue

@@ -85,7 +85,7 @@ def _has_local_time(block: str) -> bool:
 def _ndjson_record(line: str) -> dict[str, Any] | None:
     try:
         record = msgspec.json.decode(line)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     return record if isinstance(record, dict) and not {"features", "geometry"} & record.keys() else None
 
@@ -214,7 +214,7 @@ def _json(value: Any, where: str) -> Iterator[Record]:
                 for (lon, lat, *others), time in zip(positions, stamps, strict=True):
                     height = {"altitude": others[0]} if others else {}
                     yield where, {**properties, **time, "lat": lat, "lon": lon, **height}
-            except (TypeError, ValueError):
+            except TypeError, ValueError:
                 raise Rejected(f"The geometry of {where} needs one time in `coordTimes` for each position.") from None
         case dict() if "geometry" not in value:
             yield where, value

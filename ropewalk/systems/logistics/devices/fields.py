@@ -58,7 +58,7 @@ def decoded(decoder: "msgspec.json.Decoder[T]", body: bytes) -> T:
     try:
         # Nearly all are UTF-8 as they come.
         return decoder.decode(body)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         pass
     try:
         return decoder.decode(decode(body))

@@ -63,7 +63,7 @@ async def _may_have_data(tracks: ServiceHandle) -> bool:
         for partition in tracks.partitions:
             if (await partition.read_events(None)).last:
                 return True
-    except (NotAccepted, OutcomeUnknown):
+    except NotAccepted, OutcomeUnknown:
         return True
     return False
 

@@ -79,7 +79,7 @@ def with_own_names(record: Mapping[str, Any], speed_unit: float | None = None) -
     ):
         try:
             fix["speed"] = float(fix["speed"]) * unit
-        except (TypeError, OverflowError):
+        except TypeError, OverflowError:
             raise ValueError(f"`{names['speed']}` is not a number") from None
     if "valid" in fix:
         fix["valid"] = str(fix["valid"]).strip().casefold() not in _NOT_VALID

@@ -44,7 +44,7 @@ def decrypt(data: str, topic: str) -> bytes:
 
     try:
         plain: bytes = SecretBox(key).decrypt(b64decode(data))
-    except (CryptoError, ValueError):
+    except CryptoError, ValueError:
         raise bad_request(f"The message is damaged, or encrypted with another key than {VARIABLE} has.") from None
     return plain
 
@@ -58,7 +58,7 @@ def configured_keys() -> Mapping[str, bytes]:
 def _parse(text: str) -> Mapping[str, bytes]:
     try:
         keys = msgspec.json.decode(text, type=dict[str, str])
-    except (msgspec.DecodeError, UnicodeError):
+    except msgspec.DecodeError, UnicodeError:
         raise Rejected(f'Invalid {VARIABLE}. Use JSON like {{"owntracks/jane": "KEY", "*": "KEY"}}.') from None
     for topic, key in keys.items():
         if len(topic) > _TOPIC_CHARS_MAX:

@@ -102,7 +102,7 @@ def fixes_in_lines(body: bytes, *, now_ms: int, on_invalid: OnInvalid = lambda _
         is_usual = all(field == name for field, name in names.items()) and not (table.rows["time_ms"] == now_ms).any()
         if is_usual and all(map(_IS_VALID, lines)) and not np.isnan(table.rows["lat"] + table.rows["lon"]).any():
             return table
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         pass
     lines = _lines_with_position(body)
     for fix in _table_of([line for line in lines if not line.valid], now_ms).fixes():

@@ -342,7 +342,7 @@ def _check_same_lists(client: CommandClient, title: str, found: _Found) -> None:
     """Raise ClickException if uploading would add playlists to an already published recorded title."""
     try:
         known = client.get(f"/titles/{quote(title, safe='')}", json_of(Title))
-    except (Refusal, NotDone):
+    except Refusal, NotDone:
         # There is no such title, or sending will tell what is wrong.
         return
     # A publish that was cut off has left some of these playlists, but not the main one.

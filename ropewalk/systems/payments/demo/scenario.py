@@ -278,7 +278,7 @@ class DemoBank(BankClient):
         while True:
             try:
                 answers = await self._service.submit([Request(NO_ID, command)], partition=shard, deadline_s=ANSWER_S)
-            except (NotAccepted, OutcomeUnknown):
+            except NotAccepted, OutcomeUnknown:
                 await asyncio.sleep(_PAUSE_S)
                 continue
             reply = answers.replies[0]

@@ -199,7 +199,7 @@ async def _ask_until_decided(service: ServiceHandle, part: _Part, terms: CallOpt
             # Rejected if so many events came meanwhile that the first is gone: the decision may be among them.
             with suppress(Rejected):
                 await partition.read_events(newest, limit=1, wait_s=terms.left_s)
-        except (NotAccepted, OutcomeUnknown):
+        except NotAccepted, OutcomeUnknown:
             await asyncio.sleep(min(_AGAIN_S, terms.left_s))
     raise OutcomeUnknown("Not all transfers are decided yet. Ask again with the same ids.")
 

@@ -31,7 +31,7 @@ def converted(table, stored, *disabled):
             patch.setattr(owner, name, refuse)
         try:
             return table.json_of(stored)
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             return None
 
 

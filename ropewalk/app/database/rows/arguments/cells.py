@@ -288,7 +288,7 @@ class Column:
             case "array" | "object":
                 try:
                     return msgspec.json.format(text.encode(), indent=-1)
-                except (ValueError, RecursionError):
+                except ValueError, RecursionError:
                     example = '["a", "b"]' if self._kind == "array" else '{"a": 1}'
                     raise ValueError(f"{abridged(text)} is not JSON. Write it like {example}") from None
             case _:

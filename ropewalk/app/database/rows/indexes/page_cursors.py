@@ -166,7 +166,7 @@ def _values_in(encoded: bytes) -> list[bytes]:
         else:
             try:
                 size = len(first_value(descending(encoded) if encoded[0] >= _DESCENDING_TAG_MIN else encoded))
-            except (ValueError, RecursionError):
+            except ValueError, RecursionError:
                 break
         values.append(encoded[:size])
         encoded = encoded[size:]

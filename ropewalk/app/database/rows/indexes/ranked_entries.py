@@ -131,7 +131,7 @@ class Vectors:
         """Return a vector whose largest number is 1 or -1, so that no square overflows."""
         try:
             numbers = np.array(vector, dtype=np.float64)
-        except (TypeError, ValueError, OverflowError):
+        except TypeError, ValueError, OverflowError:
             raise InvalidVector("a vector that is not a list of finite numbers") from None
         if numbers.ndim != 1:
             raise InvalidVector("a vector that is not a flat list of numbers")

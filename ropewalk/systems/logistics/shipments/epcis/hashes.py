@@ -169,7 +169,7 @@ def _plain(text: str) -> str:
     try:
         number = float(text)
         return str(int(number) if number.is_integer() else number)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return canonical(text)
 
 
