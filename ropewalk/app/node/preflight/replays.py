@@ -5,7 +5,6 @@ Checked by: tests/app/node/preflight/test_preflight.py
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextvars import copy_context
 from functools import partial
 
@@ -30,17 +29,13 @@ def replay_findings(
     check = partial(misfit_of, is_private=partial(is_hidden, private))
     stuck: dict[str, list[str]] = {}
     dropped = Counter[str]()
-    # The caller may be a task, in which Python lets no workflow's event loop run.
-    with ThreadPoolExecutor(1) as thread:
-        for run in unended_runs(journal, with_stuck=True):
-            if run.workflow in code.dropped:
-                dropped[run.workflow] += 1
-            elif workflow := workflows.get(run.workflow):
-                replay = partial(
-                    check, workflow, run.id, [*entries_of(journal, run.id)], changed, varying, newer, samples
-                )
-                if reason := thread.submit(copy_context().run, replay).result():
-                    stuck.setdefault(reason, []).append(run.id)
+    for run in unended_runs(journal, with_stuck=True):
+        if run.workflow in code.dropped:
+            dropped[run.workflow] += 1
+        elif workflow := workflows.get(run.workflow):
+            entries = [*entries_of(journal, run.id)]
+            if reason := copy_context().run(check, workflow, run.id, entries, changed, varying, newer, samples):
+                stuck.setdefault(reason, []).append(run.id)
     for name, count in sorted(dropped.items()):
         yield (
             f"The dropped workflow {name} has {count:,} unfinished run{'s' * (count > 1)}, which would be stuck with "
