@@ -3,7 +3,7 @@
 import asyncio
 import json
 from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from typing import NamedTuple
 
 
@@ -25,10 +25,8 @@ async def listening_agent(
     Its profile has the public `keys`.
     """
     received: asyncio.Queue[Received] = asyncio.Queue()
-    writers: list[asyncio.StreamWriter] = []
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        writers.append(writer)
         while request := await _request(reader):
             if request.method == "POST":
                 received.put_nowait(request)
@@ -42,11 +40,12 @@ async def listening_agent(
     server = await asyncio.start_server(serve, "127.0.0.1", 0)
     port = server.sockets[0].getsockname()[1]
     async with server:
-        yield f'profile="http://127.0.0.1:{port}/profile.json"', received
-    for writer in writers:
-        writer.close()
-        with suppress(ConnectionError):
-            await writer.wait_closed()
+        try:
+            yield f'profile="http://127.0.0.1:{port}/profile.json"', received
+        finally:
+            # The block's end waits for all connections, and the shop keeps its own open.
+            server.close()
+            server.close_clients()
 
 
 async def _request(reader: asyncio.StreamReader) -> Received | None:
