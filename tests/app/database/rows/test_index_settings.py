@@ -4,7 +4,7 @@ import logging
 import os
 from dataclasses import astuple, dataclass
 from functools import cache
-from types import SimpleNamespace
+from types import MappingProxyType, SimpleNamespace
 
 import pytest
 
@@ -40,12 +40,14 @@ def exceeds(row, settings):
 
 def conditions(settings):
     nested, lazy, by_name = SimpleNamespace(review=settings), LazySettings(settings), {"eur": settings}
+    limits = MappingProxyType({"eur": settings.limit})
     get_settings = cache(lambda: Settings(int(os.environ[VARIABLE])))
     return {
         "attribute": lambda row: row.x >= settings.limit,
         "nested": lambda row: row.x >= nested.review.limit,
         "lazy": lambda row: row.x >= lazy.limit,
         "in a dict": lambda row: row.x >= by_name["eur"].limit,
+        "in a read-only dict": lambda row: row.x >= limits["eur"],
         "passed on": lambda row: exceeds(row, settings),
         "method": lambda row: settings.is_large(row),
         "bound method": settings.is_large,

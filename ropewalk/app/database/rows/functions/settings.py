@@ -9,7 +9,7 @@ import os
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import pairwise
-from types import CodeType, FunctionType, MethodType
+from types import CodeType, FunctionType, MappingProxyType, MethodType
 from typing import Any, Final
 
 from ropewalk.core.signatures import signature_of
@@ -41,13 +41,15 @@ def variables_read(codes: Sequence[CodeType]) -> Iterator[str]:
 
 
 def values_behind(holder: Any, name: str) -> list[object]:
-    """Return an object's attribute if it has it, or for an empty name what a call of the object would use."""
+    """Return an object's attribute if it has it, or for an empty name what a call or a lookup would use."""
     if holder is os.environ:
         return []
     # A property or a factory may raise anything. The index's function then fails too, and its rows are named.
     with suppress(Exception):
         if name:
             return [] if inspect.isroutine(holder) else [getattr(holder, name)]
+        if type(holder) is MappingProxyType:
+            return [dict(holder)]
         if type(holder) is MethodType:
             return [holder.__func__, holder.__self__]
         if hasattr(type(holder), "cache_info") and not signature_of(holder).parameters:
