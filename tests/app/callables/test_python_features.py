@@ -6,11 +6,11 @@ import dataclasses
 import uuid
 from dataclasses import dataclass
 from decimal import Decimal
-from typing import Annotated, Any, ReadOnly, TypedDict
+from typing import Annotated, Any, Literal, ReadOnly, TypedDict
 
 import msgspec
 import pytest
-from pydantic import AfterValidator, BaseModel, Field
+from pydantic import AfterValidator, BaseModel, Field, JsonValue
 
 from ropewalk import App, Flow, Refuse
 from ropewalk.app import AppUsageError
@@ -223,6 +223,27 @@ def test_the_rules_in_an_alias_hold_in_any_class(kind, hint, given, stored, inva
             assign.call_sync(invalid)
         assert "overflow" not in str(raised.value)
         assert test.rows(rows)[0].value == stored
+
+
+class Cat(BaseModel):
+    kind: Literal["cat"] = "cat"
+
+
+class Dog(BaseModel):
+    kind: Literal["dog"] = "dog"
+
+
+type Pet = Annotated[Cat | Dog, Field(discriminator="kind")]
+
+
+@KINDS
+@pytest.mark.parametrize(("hint", "value"), [(JsonValue, {"a": [1, None]}), (Pet, Dog())], ids=["quoted", "tagged"])
+def test_an_alias_of_pydantic_is_stored_in_any_class(kind, hint, value):
+    app, row = App("aliases"), row_of(kind, hint)
+    rows = app.table(row)
+    with app.test() as test:
+        test.put(rows, row(id=1, value=value))
+        assert test.rows(rows)[0].value == value
 
 
 @KINDS

@@ -13,7 +13,19 @@ from contextlib import suppress
 from copy import copy
 from functools import cached_property, lru_cache
 from operator import is_
-from typing import Any, Final, TypeVar, Union, get_args, get_origin, get_type_hints, is_typeddict
+from typing import (
+    Annotated,
+    Any,
+    Final,
+    ForwardRef,
+    Literal,
+    TypeVar,
+    Union,
+    get_args,
+    get_origin,
+    get_type_hints,
+    is_typeddict,
+)
 
 import msgspec
 
@@ -210,14 +222,21 @@ def substituted(hint: Any, arguments: dict[Any, Any]) -> Any:
 
 
 def without_aliases(hint: Any, inside: tuple[Any, ...] = ()) -> Any:
-    """Return a type with the value of each `type` statement's alias. Inside itself, an alias becomes `Any`."""
+    """Return a type with the value of each `type` statement's alias. Inside itself, an alias becomes `Any`.
+
+    So does a quoted name in an alias, as in Pydantic's `JsonValue`, since only the alias's module can resolve it.
+    """
     origin, arguments = get_origin(hint), get_args(hint)
+    if inside and isinstance(hint, str | ForwardRef):
+        return Any
     if type(alias := origin or hint).__name__ == "TypeAliasType":
         if alias in inside:
             return Any
         given = dict(zip(alias.__type_params__, (without_aliases(each, inside) for each in arguments), strict=False))
         return without_aliases(substituted(alias.__value__, given), (*inside, alias))
-    inner = tuple(without_aliases(each, inside) for each in arguments)
+    # The other arguments are values.
+    types = {Literal: 0, Annotated: 1}.get(origin, len(arguments))
+    inner = (*(without_aliases(each, inside) for each in arguments[:types]), *arguments[types:])
     return (
         hint if origin is None or all(map(is_, inner, arguments)) else origin[inner[0] if len(inner) == 1 else inner]
     )

@@ -540,7 +540,11 @@ def shallow_type(hint: Any) -> Any:
     if has_fields(origin or hint):
         return Any
     if origin is Annotated:
-        return Annotated[(shallow_type(arguments[0]), *arguments[1:])]
+        inner, metadata = shallow_type(arguments[0]), arguments[1:]
+        if Any in (inner, *get_args(inner)):
+            # Pydantic can't discriminate a union that has `Any` in place of its rows.
+            metadata = tuple(each for each in metadata if getattr(each, "discriminator", None) is None)
+        return Annotated[(inner, *metadata)] if metadata else inner
     if origin in (Union, UnionType):
         return reduce(or_, (shallow_type(each) for each in arguments if each is not msgspec.UnsetType))
     return origin[tuple(map(shallow_type, arguments))] if arguments and origin not in (Literal, Final) else hint
