@@ -15,6 +15,9 @@ COMMAND_BYTES_MAX: Final = 1_048_576 + 4_096
 COMMAND_NESTING_MAX: Final = 900
 """Levels of lists, maps and structs in a service's command. Python's own recursion ends at 1,000."""
 
+VALUE_NESTING_MAX: Final = 10_000
+"""Levels in a service's value or timer. With a stack of 8 MB, msgspec decodes about 18,000."""
+
 BATCH_BYTES_MAX: Final = 2 * COMMAND_BYTES_MAX
 """Maximum total size of the commands in one record. Disks reach their full rate at about 1 MiB."""
 

@@ -12,6 +12,7 @@ from ropewalk.core.chain import Position
 from ropewalk.core.codec import Kind, Record, decode_record, encode_record, encode_value
 from ropewalk.core.effects import At, Publish, Replied
 from ropewalk.core.keyed import GUARDED, Applied, Entry, Guarded, KeyedMachine
+from ropewalk.core.limits import VALUE_NESTING_MAX
 from ropewalk.core.machine import Batch, Received, Request
 from ropewalk.core.mailbox import Delivery, Envelope, Mailbox
 from ropewalk.core.partition import Partition
@@ -158,10 +159,11 @@ def nested(levels: int) -> list[object]:
         ({"a": 2**64}, int, "int"),
         ({"a": object()}, object, "Encoding objects of type object is unsupported"),
         ({"a": nested(100_000)}, object, "recursion|Stack overflow"),
+        ({"a": nested(VALUE_NESTING_MAX)}, object, "deeper than the limit of 10,000"),
         ({5: 1}, int, "can't store its new value of 5"),
         ({"\ud800": 1}, int, "surrogates not allowed"),
     ],
-    ids=["wrong_type", "too_large", "no_message", "too_deep", "no_text_key", "no_unicode_key"],
+    ids=["wrong_type", "too_large", "no_message", "too_deep", "over_limit", "no_text_key", "no_unicode_key"],
 )
 def test_a_write_that_a_restart_could_not_read_fails_its_command_and_names_its_key(
     written: dict[str, object], value: object, told: str, is_on_disk: bool

@@ -18,7 +18,7 @@ from ropewalk.core.machine import (
     Message,
 )
 from ropewalk.core.partitioning import PartitionId, parse_log_name, partition_of
-from ropewalk.core.round_trip import ANYTHING, FLAT_BYTES, LEVELS_LEFT, UNREADABLE, UNWRITABLE
+from ropewalk.core.round_trip import UNREADABLE, UNWRITABLE, check_value_nesting
 from ropewalk.errors import (
     InvalidResult,
     Rejected,
@@ -134,8 +134,7 @@ class EffectEncoder:
         """Raise InvalidResult unless this service can decode a timer or message that it sends to itself."""
         try:
             self._known.decode(encoded)
-            if len(encoded) > FLAT_BYTES:
-                ANYTHING.decode(LEVELS_LEFT + encoded)
+            check_value_nesting(encoded, self._known)
         except UNREADABLE as error:
             raise InvalidResult(
                 f"{self._name} can't read its own {kind} {type(command).__name__}. Declare its type in `messages=`, "

@@ -36,6 +36,7 @@ from ropewalk.core.keyed_state.state import (
 )
 from ropewalk.core.keyed_state.undo_log import UndoLog
 from ropewalk.core.keyed_state.unknown_fields import has_unknown, keep_unknown
+from ropewalk.core.limits import VALUE_NESTING_MAX
 from ropewalk.core.lsm.ordered_store import OrderedStore
 from ropewalk.core.lsm.sstable import Rows
 from ropewalk.core.machine import (
@@ -44,7 +45,7 @@ from ropewalk.core.machine import (
     VALUES_CHECKED,
     Saved,
 )
-from ropewalk.core.round_trip import ANYTHING, FLAT_BYTES, LEVELS_LEFT, UNREADABLE, UNWRITABLE
+from ropewalk.core.round_trip import UNREADABLE, UNWRITABLE, check_value_nesting
 from ropewalk.core.schema_fingerprint import is_immutable
 from ropewalk.errors import (
     Damaged,
@@ -157,8 +158,7 @@ class ValueStore(ABC, Generic[V]):
             encoded = encode_value(value)
             if self._has_unread and (stored := self._stored(key)) is not None:
                 encoded = self._with_unread(stored, encoded)
-            if len(encoded) > FLAT_BYTES:
-                ANYTHING.decode(LEVELS_LEFT + encoded)
+            check_value_nesting(encoded, self.decoder)
             return encoded, self.decoder.decode(encoded)
         except UNWRITABLE as error:
             details = f"{self._log_name} can't store its new value of {key!r} as {self._kind.name} ({error})."
@@ -374,8 +374,8 @@ class MemoryValues(ValueStore[V]):
                         prepared.append((key, b"", None))
                         continue
                     encoded = encode_value(value)
-                    if len(encoded) > FLAT_BYTES:
-                        ANYTHING.decode(LEVELS_LEFT + encoded)
+                    if len(encoded) > VALUE_NESTING_MAX:
+                        check_value_nesting(encoded, self.decoder)
                     prepared.append((key, encoded, value if is_exact else self.decoder.decode(encoded)))
                 else:
                     return prepared

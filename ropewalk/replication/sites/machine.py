@@ -27,9 +27,10 @@ from ropewalk.core.keyed import (
 )
 from ropewalk.core.keyed_state.state import keys_after
 from ropewalk.core.keyed_state.value_store import MemoryValues
+from ropewalk.core.limits import VALUE_NESTING_MAX
 from ropewalk.core.machine import Batch, Event, Outcome, Received
 from ropewalk.core.partitioning import PartitionId
-from ropewalk.core.round_trip import ANYTHING, FLAT_BYTES, LEVELS_LEFT, UNWRITABLE
+from ropewalk.core.round_trip import UNWRITABLE, check_value_nesting
 from ropewalk.core.schema_fingerprint import module_of
 from ropewalk.core.site_messages import CHANGE_BYTES_MAX, ENVELOPE, REFUSED, Refusal, Seen, too_large
 from ropewalk.core.vector_clock import VectorClock
@@ -74,8 +75,8 @@ _WRITES: Final = b"one head a batch"
 Their digests covered all values, and one head per change.
 """
 
-_IN_VERSIONS: Final = LEVELS_LEFT + b"\x91" * 2
-"""The nesting headroom that a value needs, since it is stored in a version inside a list."""
+_IN_VERSIONS: Final = b"\x91" * 2
+"""The levels around a value, which is stored in a version inside a list."""
 
 _KEYS_AT_ONCE: Final = 1_000
 """How many keys to read at a time from a table on disk."""
@@ -334,8 +335,8 @@ class SiteMachine(KeyedMachine[Any, Any, Any]):
                 if key[:1] == OWN or len(state.get(key, ())) > 1:
                     return None
                 encoded = encode_value(value)
-                if len(encoded) > FLAT_BYTES:
-                    ANYTHING.decode(_IN_VERSIONS + encoded)
+                if len(encoded) + len(_IN_VERSIONS) > VALUE_NESTING_MAX:
+                    check_value_nesting(_IN_VERSIONS + encoded, self._value)
                 travel[key] = msgspec.Raw(encoded)
                 values.append((key, value if is_exact or value is None else decode(encoded)))
         except UNWRITABLE:
