@@ -215,7 +215,10 @@ class Arguments:
 
     def refuse_misspellings(self, json: bytes) -> None:
         """Refuse a valid object with an ignored field whose name is a slip for that of an omitted one."""
-        whole = decode_exactly(json := self._current(json))
+        try:
+            whole = decode_exactly(json := self._current(json))
+        except RecursionError:
+            raise self._invalid(f"A value is nested deeper than the limit of {NESTING_MAX} levels.") from None
         suspects = misspelt_fields(whole, self.layout, slip_for, self._ignoring_nodes)
         for members, name, meant in islice(suspects, _MISSPELLINGS_MAX):
             # An alias or a validator may read it.

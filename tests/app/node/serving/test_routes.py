@@ -87,6 +87,17 @@ def test_a_misspelt_field_is_refused_if_the_real_one_would_get_its_default(kind,
         assert refund.call_from(body).name == "refund"
 
 
+def test_an_ignored_field_that_is_too_deep_to_decode_is_refused():
+    class Refund(msgspec.Struct):
+        amount: int = 100
+
+    @bank().app.command
+    def refund(refund: Refund) -> None: ...
+
+    with pytest.raises(Refuse, match="invalid_argument"):
+        refund.call_from(b'{"refund":{"note":' + b"[" * 100_000 + b"]" * 100_000 + b"}}")
+
+
 @pytest.mark.parametrize("forbids", [True, False])
 @pytest.mark.parametrize("base", [BaseModel, msgspec.Struct])
 def test_a_class_that_forbids_unknown_fields_refuses_with_a_suggestion(base, forbids):
