@@ -24,7 +24,7 @@ from ropewalk.cli_toolkit.client import NotDone, client_options, open_command_cl
 from ropewalk.cli_toolkit.tables import moment
 from ropewalk.cli_toolkit.terminal import error_console
 from ropewalk.errors import Damaged, Rejected, reason_of, sentence
-from ropewalk.host.folders import sync_path
+from ropewalk.host.folders import exists, sync_path
 from ropewalk.net.urls import without_password
 from ropewalk.runtime.service.operations import BYTES
 from ropewalk.storage.transfer.backup_format import MAGIC, PIECE_BYTES, Content, Head, Part, read_frames
@@ -121,7 +121,7 @@ def _write(file: Path, pieces: Iterator[bytes], *, url: str, quiet: bool) -> Bac
 
 def _protect_earlier(file: Path, new: Head) -> str | None:
     """Raise ClickException if a file has a backup of other data. If it may have, keep it, and return its new name."""
-    if not file.is_file() or file.stat().st_size <= len(MAGIC):
+    if not exists(file) or not file.is_file() or file.stat().st_size <= len(MAGIC):
         return None
     try:
         with file.open("rb") as stream:
@@ -148,7 +148,7 @@ def _keep(file: Path, time_ns: int) -> str:
     """Give a file a second name, which has its time."""
     stamp = f"{datetime.fromtimestamp(time_ns // 10**9, UTC):%Y%m%dT%H%M%SZ}"
     names = (file.with_name(f"{file.name}.{stamp}{f'-{number}' if number else ''}") for number in count())
-    kept = next(each for each in names if not each.exists())
+    kept = next(each for each in names if not exists(each))
     try:
         kept.hardlink_to(file)
     except OSError:

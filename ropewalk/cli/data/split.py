@@ -29,7 +29,7 @@ from ropewalk.cli_toolkit.terminal import error_console, open_console, say
 from ropewalk.core.mailbox import EVENTS
 from ropewalk.core.partitioning import log_name
 from ropewalk.errors import RopewalkError, reason_of, sentence
-from ropewalk.host.folders import sync_path
+from ropewalk.host.folders import exists, sync_path
 from ropewalk.http.builtin_routes.health import Health, health_of
 from ropewalk.runtime.node.node import Node, open_node
 from ropewalk.runtime.node.shared_node import sockets_in
@@ -139,7 +139,7 @@ def _split_offline(service: str, folder: Path, partitions: int, *, as_json: bool
 async def _split(name: str, folder: Path, partitions: int, *, on_part: Callable[[Part], None]) -> Split:
     copy, kept = folder.with_name(f"{folder.name}.split"), folder.with_name(f"{folder.name}.before-split")
     for taken in (copy, kept):
-        if taken.exists():
+        if exists(taken):
             raise click.ClickException(f"{taken} exists from an earlier split. Look at it, and move it away.")
     async with open_folder(folder) as source:
         held = Counter(service for service, _ in source.partitions())

@@ -31,6 +31,7 @@ from ropewalk.cli.launch.processes import stop_signal
 from ropewalk.cli.launch.supervisor import Running
 from ropewalk.cli_toolkit.options import SecretText, stacked
 from ropewalk.cli_toolkit.terminal import open_console, reporting, say
+from ropewalk.host.folders import exists
 from ropewalk.host.ports import claim_port, claim_ports
 from ropewalk.http.clients.httpx_clients import API_KEY_VARIABLE, WITHOUT_KEY, async_http_client
 from ropewalk.net.security.access_files import is_access_secret
@@ -259,7 +260,7 @@ def _ports(folder: Path, count: int, port: int) -> _Ports:
     kept = folder / "ports.json"
     given = [port + number for number in range(count)] if port else []
     _claim_fixed(given)
-    if kept.exists():
+    if exists(kept):
         ports = msgspec.json.decode(kept.read_bytes(), type=_Ports)
         _claim_fixed([each for server in ports.servers for each in server])
         if absent := ", ".join(map(node_name, range(count, len(ports.nodes)))):

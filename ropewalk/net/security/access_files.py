@@ -8,7 +8,6 @@ Checked by: tests/access/test_packed_folder.py
 
 import base64
 import gzip
-import os
 import zlib
 from collections.abc import Mapping
 from pathlib import Path
@@ -17,6 +16,7 @@ from typing import Final
 import msgspec
 
 from ropewalk.errors import Rejected
+from ropewalk.host.folders import exists
 
 _PREFIX: Final = "rwa1_"
 
@@ -31,8 +31,11 @@ class AccessFiles:
         self.path = path
 
     def has(self, name: str) -> bool:
-        """Return True if a file exists."""
-        return os.path.exists(self.path / name)
+        """Return True if a file exists, or may exist. `read` then gives the reason."""
+        try:
+            return exists(self.path / name)
+        except OSError:
+            return True
 
     def read(self, name: str) -> bytes:
         """Return a file's content. Raises Rejected if it can't be read."""
