@@ -9,6 +9,7 @@ import pytest
 from ropewalk.app.database.rows.functions.behaviors import index_behavior
 from ropewalk.app.node.local_reads.portable_queries import PortableQueries
 from ropewalk.app.node.optimistic.system_clock import reads_system_clock
+from ropewalk.app.state_machine.deploys import release_name
 from ropewalk.app.state_machine.deploys.release_name import name_release
 from ropewalk.cli.launch.serve import found_service
 from ropewalk.runtime.determinism.code_fingerprint import code_fingerprint
@@ -138,6 +139,13 @@ def add(id: int) -> None:
         assert shop.price.call_sync(3) == 3
     shop = load("lazy from . import helpers", "helpers.add", helpers=helpers)
     assert named_commands(shop.key, shop.app.code) == ["add"]
+
+
+def test_a_program_without_lazy_imports_is_not_searched_for_them(load, monkeypatch):
+    shop = load("", "1")
+    monkeypatch.setattr(sys, "lazy_modules", {"email.utils"})
+    monkeypatch.delattr(release_name, "reached_objects")
+    release_name.import_named_modules(shop.app.code)
 
 
 def test_a_library_and_a_missing_module_wait_for_their_first_use(load, tmp_path, monkeypatch):

@@ -95,6 +95,9 @@ def _modules_of(code: Registry) -> set[str]:
 
 def import_named_modules(code: Registry) -> None:
     """Run the lazy imports that an app's code names. They may define tables and functions, which its start needs."""
+    # The search takes seconds if the code names a large constant.
+    if all(each.partition(".")[0] in sys.stdlib_module_names for each in [*sys.lazy_modules]):
+        return
     count = -1
     while count < (count := len(code.functions) + len(code.tables)):
         for _ in reached_objects([each.function for each in code.functions.values()], table_definitions(code)):
