@@ -1,8 +1,9 @@
 """Annotations need no quotes, and stored names don't change with Python."""
 
+import inspect
 import sys
 from dataclasses import dataclass
-from functools import partial
+from functools import partial, wraps
 from types import ModuleType
 
 import pytest
@@ -75,3 +76,19 @@ def test_the_stored_name_of_a_union_is_the_same_on_every_python() -> None:
     codec = app.code.tables["Series"].codec
     assert b"UnionType[int]" in codec.dump(Series(1, (1,)))
     assert "UnionType" in class_names(codec)["values"]
+
+
+def test_a_parameter_that_a_decorator_supplies_may_have_an_undefined_type() -> None:
+    def double(session: "OnlyForTypeCheckers", number: int) -> int:  # noqa: F821
+        return 2 * number
+
+    @wraps(double)
+    def supplied(number):
+        return double(None, number)
+
+    supplied.__signature__ = inspect.signature(partial(double, None))
+    supplied.__annotations__ = {"number": int, "return": int}
+    app = App("supplied")
+    query = app.query(supplied)
+    with app.test():
+        assert query.call_sync(2) == 4
