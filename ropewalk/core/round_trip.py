@@ -57,7 +57,12 @@ def _is_unbounded(described: object, classes: dict[type, bool]) -> bool:
     match described:
         case msgspec.inspect.AnyType() | msgspec.inspect.CustomType():
             return True
-        case msgspec.inspect.Type(cls=cls, fields=fields):
+        case (
+            msgspec.inspect.StructType(cls, fields)
+            | msgspec.inspect.DataclassType(cls, fields)
+            | msgspec.inspect.TypedDictType(cls, fields)
+            | msgspec.inspect.NamedTupleType(cls, fields)
+        ):
             if cls not in classes:
                 # This is the answer if one of its own fields reaches it.
                 classes[cls] = True
