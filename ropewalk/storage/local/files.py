@@ -107,10 +107,13 @@ class FolderLock:
             os.write(self._descriptor, str(os.getpid()).encode())
 
     def release(self) -> None:
-        """Release the lock, and close the files that were read under it."""
+        """Release the lock, and close the files that were read under it. A second call does nothing."""
+        if self._descriptor < 0:
+            return
         DESCRIPTORS.close_under(self._real_folder)
-        self._shared.discard(self._descriptor)
-        os.close(self._descriptor)
+        descriptor, self._descriptor = self._descriptor, -1
+        self._shared.discard(descriptor)
+        os.close(descriptor)
 
 
 class FileSnapshots:
