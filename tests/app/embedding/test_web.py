@@ -100,7 +100,7 @@ def test_a_dependency_reads_the_body_after_the_command():
     assert bodies == [{"id": "ada"}]
 
 
-@pytest.mark.parametrize(("threshold", "meanwhile"), [(700, 50_000), (1_234, 1_234)])
+@pytest.mark.parametrize(("threshold", "meanwhile"), [(2_000, 50_000), (1_234, 1_234)])
 def test_the_lifespan_raises_only_the_default_threshold_of_the_garbage_collector(threshold, meanwhile):
     before, b = gc.get_threshold(), bank()
     gc.set_threshold(threshold)
