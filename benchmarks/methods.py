@@ -149,8 +149,7 @@ SUBJECTS: Final = (
         "and 128 callers, or 256 if all share one partition. Keys are random. Jobs are empty, and a workflow has a "
         "command and an empty step. Their load first runs until it has opened a shard for each process. "
         "Eight independent servers check the method, and should give 8. "
-        "Real rates are on the real clock. **The figures of commit 1784de19 are by an earlier method**, without the "
-        "slow clock, and from before followers ran commands.",
+        "Real rates are on the real clock.",
     ),
     Subject(
         "Other deployments of several processes",

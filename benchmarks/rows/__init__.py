@@ -205,9 +205,10 @@ MAIN_ROWS: Final = ("app-calls", "app-served", "app-connect", "app-cluster", "id
 """The rows that `--against` compares by default."""
 
 PUBLISHED_ROWS: Final = (
-    *("app", "app-reads", "app-lone", "search", "job-streams", "erasure", "jobs", "workflows-short"),
+    *("app", "app-reads", "app-lone", "search", "ranking", "job-streams", "erasure", "jobs", "workflows-short"),
     *("reports", "migrations-million", "keyed", "app-partitions", "app-costs", "app-cluster"),
     *("scale-out", "scale-out-queries", "scale-out-steps", "scale-out-nodes", "one-partition"),
+    *("one-partition-six", "one-partition-nine", "one-partition-postgresql"),
     *("postgresql", "ledger", "ledger-sizes", "ledger-callers", "cards-latency"),
     *("checkouts", "checkouts-workers", "spike-devices", "spike-connections"),
 )
