@@ -11,6 +11,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import lru_cache
+from itertools import cycle
 from random import Random
 from typing import Any, Final
 
@@ -21,8 +22,7 @@ from ropewalk.app.callables.registry import Registry
 from ropewalk.app.database.rows.arguments.codecs import INVALID, Codec
 from ropewalk.app.database.rows.definitions import TableDefinition
 from ropewalk.errors import Rejected
-from ropewalk.testing.simulation.json_generator import make_json
-from ropewalk.testing.simulation.value_generator import make
+from ropewalk.testing.simulation.value_generator import make, make_json
 
 Source = tuple[str, str]
 """A table, or the replies of a function, and a field."""
@@ -132,11 +132,12 @@ class CallGenerator:
         for source in weights:
             place = function.name, name, source
             weights[source] *= ((self._succeeded[place] + 0.5) / (self._tried[place] + 1)) ** 2
-        for attempt in range(_TRIES_MAX):
+        by_type = cycle((False, True))
+        for _ in range(_TRIES_MAX):
             [source] = random.choices(list(weights), list(weights.values()))
             pool, field = source
             with suppress(Rejected, *INVALID):
-                if source == _NEW and attempt % 2:
+                if source == _NEW and next(by_type):
                     # The schemas of msgspec don't say that a text is a time.
                     value = msgspec.json.decode(codec.dump(make(codec.type, random)))
                 elif source == _NEW:

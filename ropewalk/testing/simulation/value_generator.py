@@ -1,4 +1,4 @@
-"""Generation of random values for any type that msgspec can decode.
+"""Generation of random values for any type that msgspec can decode, or for a JSON Schema.
 
 Names, numbers and dates come from small pools, so that commands collide on the same keys. Occasionally a value is an
 edge case that callers may send: the largest number, an empty string, a date without a time zone.
@@ -9,6 +9,7 @@ Checked by: tests/testing/simulation/test_value_generator.py
 """
 
 import datetime
+import math
 import re
 import uuid
 from collections.abc import Mapping, Sequence
@@ -21,31 +22,44 @@ from msgspec import inspect
 
 from ropewalk.core.codec import encode_value
 from ropewalk.errors import Rejected
+from ropewalk.testing.simulation.schema_types import SchemaTypes
 
-_EDGE: Final = 0.03
+_EDGE: Final = 0.05
 """The probability that a generated value is an edge case."""
 
-_WORDS: Final = ("a", "b", "c")
-_ODD_WORDS: Final = ("", "é", "a b/c", "long" * 30)
-_NUMBERS_MAX: Final = 9
-_INT_LEAST, _INT_MOST = -(2**63), 2**63 - 1
+_HALVES: Final = 0.2
+"""The share of floats and decimals that are not whole."""
+
+_WORDS: Final = ("a", "b", "c", "d", "e")
+_ODD_WORDS: Final = ("", "A", "é", "a b/c", "long" * 30)
+_NUMBERS: Final = (0, 1, 1, 2, 3, 5, 10, 20, 100)
+_MOMENTS_MAX: Final = 9
+_INT_LIMITS: Final = (-(2**63), 2**63 - 1)
 _NOON: Final = datetime.datetime(2027, 1, 1, 12, tzinfo=datetime.UTC)
-_DECIMALS: Final = tuple(map(Decimal, ("0", "1", "2.50", "-0.01")))
-_ITEMS_MAX: Final = 2
+_ITEMS_MAX: Final = 3
 _REPEATS_MAX: Final = 2
 _DEPTH_MAX: Final = 4
 
 
 def make(kind: object, random: Random) -> Any:
     """Generate a random value of a type. Raises Rejected if msgspec can't decode the type natively."""
-    return _Maker(random).make(inspect.type_info(kind), 0)
+    return _Maker(random, _INT_LIMITS).make(inspect.type_info(kind), 0)
+
+
+def make_json(schema: Any, components: Mapping[str, Any], random: Random) -> Any:
+    """Generate a JSON value. Raises Rejected for too hard a pattern, and RecursionError for an endless type."""
+    value = _Maker(random, (-math.inf, math.inf)).make(SchemaTypes(components).of(schema), 0)
+    return msgspec.json.decode(msgspec.json.encode(value))
 
 
 class _Maker:
-    """A generator of one value. `depth` is the nesting level, which bounds recursive types."""
+    """A generator of one value, in an encoding with these limits of integers.
 
-    def __init__(self, random: Random) -> None:
-        self._random = random
+    `depth` is the nesting level, which bounds recursive types.
+    """
+
+    def __init__(self, random: Random, int_limits: tuple[float, float]) -> None:
+        self._random, self._int_limits = random, int_limits
 
     def make(self, info: inspect.Type, depth: int) -> Any:
         match info:
@@ -92,22 +106,22 @@ class _Maker:
             case inspect.StrType():
                 return self._str(info)
             case inspect.BytesType() | inspect.ByteArrayType() | inspect.MemoryViewType():
-                text = fitted(random.choice(_WORDS), info.min_length, info.max_length).encode()
+                text = _fitted(random.choice(_WORDS), info.min_length, info.max_length).encode()
                 return bytearray(text) if isinstance(info, inspect.ByteArrayType) else text
             case inspect.DecimalType():
-                return random.choice(_DECIMALS)
+                return Decimal("-0.01") if is_odd else Decimal(f"{self._float(inspect.FloatType(ge=0)):.2f}")
             case inspect.UUIDType():
-                return uuid.UUID(int=random.randint(1, len(_WORDS)))
+                return uuid.UUID(int=random.randint(1, len(_WORDS)), version=4)
             case inspect.DateTimeType(tz=tz):
-                moment = _NOON + datetime.timedelta(hours=random.randint(0, _NUMBERS_MAX))
+                moment = _NOON + datetime.timedelta(hours=random.randint(0, _MOMENTS_MAX))
                 return moment.replace(tzinfo=None) if tz is False or (tz is None and is_odd) else moment
             case inspect.TimeType(tz=tz):
-                time = datetime.time(random.randint(0, _NUMBERS_MAX), tzinfo=datetime.UTC)
+                time = datetime.time(random.randint(0, _MOMENTS_MAX), tzinfo=datetime.UTC)
                 return time.replace(tzinfo=None) if tz is False or (tz is None and is_odd) else time
             case inspect.DateType():
-                return (_NOON + datetime.timedelta(days=random.randint(0, _NUMBERS_MAX))).date()
+                return (_NOON + datetime.timedelta(days=random.randint(0, _MOMENTS_MAX))).date()
             case inspect.TimeDeltaType():
-                return datetime.timedelta(minutes=random.randint(0, _NUMBERS_MAX))
+                return datetime.timedelta(minutes=random.randint(0, _MOMENTS_MAX))
             case _ if _is_open(info):
                 return random.choice([None, True, 1, *_WORDS, [1], {"a": 1}])
             case inspect.RawType():
@@ -139,26 +153,40 @@ class _Maker:
         return self._random.randint(low, high if most is None else min(high, most))
 
     def _int(self, info: inspect.IntType) -> int:
-        step = info.multiple_of or 1
-        low = max([_INT_LEAST, *_known(info.ge, None if info.gt is None else info.gt + 1)])
-        high = min([_INT_MOST, *_known(info.le, None if info.lt is None else info.lt - 1)])
-        least, most = -(-low // step), high // step
-        if self._is_odd():
-            return int(self._random.choice((least, most, max(least, min(-1, most)))) * step)
-        first = min(max(least, 0), most)
-        return int(self._random.randint(first, min(most, first + _NUMBERS_MAX)) * step)
+        step, (low, high) = info.multiple_of or 1, self._int_limits
+        low = max([low, *_known(info.ge, None if info.gt is None else info.gt + 1)])
+        high = min([high, *_known(info.le, None if info.lt is None else info.lt - 1)])
+        return int(self._multiple(step, low, high) * step)
 
     def _float(self, info: inspect.FloatType) -> float:
-        low, high = _known(info.ge, info.gt), _known(info.le, info.lt)
-        first = max(low, default=min([0.0, *(each - _NUMBERS_MAX for each in high)]))
-        last = min([first + _NUMBERS_MAX, *high])
-        return float(first + (last - first) * self._random.choice((0.25, 0.5, 0.75)))
+        low, high = max([-math.inf, *_known(info.ge, info.gt)]), min([math.inf, *_known(info.le, info.lt)])
+        step = info.multiple_of or 1
+        value = self._multiple(step, low, high) * step
+        if not info.multiple_of and self._random.random() < _HALVES:
+            value += 0.5
+        if value in (info.gt, info.lt) or not low <= value <= high:
+            # An exclusive bound, or a range without a whole number.
+            low, high = max(low, min(high, value) - 1), min(high, max(low, value) + 1)
+            value = low + (high - low) * self._random.choice((0.25, 0.5, 0.75))
+        return float(value)
+
+    def _multiple(self, step: float, low: float, high: float) -> float:
+        """Draw the factor of a step within bounds: a small one, or at times -1 or a bound's."""
+        least = low if low == -math.inf else -(-low // step)
+        most = high if high == math.inf else high // step
+        if self._is_odd():
+            return self._random.choice(
+                [each for each in (least, most, max(least, min(-1, most))) if math.isfinite(each)]
+            )
+        first, last, sign = (most, least, -1) if most < 0 else (max(least, 0), most, 1)
+        offset, room = self._random.choice(_NUMBERS), abs(last - first)
+        return first + sign * (offset if offset <= room else self._random.randint(0, int(room)))
 
     def _str(self, info: inspect.StrType) -> str:
         if info.pattern is not None:
-            return matching(info.pattern, self._random)
+            return _matching(info.pattern, self._random)
         word = self._random.choice(_ODD_WORDS if self._is_odd() else _WORDS)
-        return fitted(word, info.min_length, info.max_length)
+        return _fitted(word, info.min_length, info.max_length)
 
 
 _COLLECTIONS: Final[Mapping[type, type]] = {
@@ -178,7 +206,7 @@ def _known(*bounds: Any) -> list[Any]:
     return [bound for bound in bounds if bound is not None]
 
 
-def fitted(word: str, least: int | None, most: int | None) -> str:
+def _fitted(word: str, least: int | None, most: int | None) -> str:
     """Repeat or truncate a word to fit the allowed length."""
     if least is not None and len(word) < least:
         word = (word or "a") * least
@@ -186,7 +214,7 @@ def fitted(word: str, least: int | None, most: int | None) -> str:
     return word if most is None else word[:most]
 
 
-def matching(pattern: str, random: Random) -> str:
+def _matching(pattern: str, random: Random) -> str:
     """Generate a text that matches a regular expression, of minimal length or a little longer."""
     # Python's own parser: what it reads is what msgspec compiles.
     parse = getattr(re, "_parser").parse  # noqa: B009

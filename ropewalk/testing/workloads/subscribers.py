@@ -8,7 +8,7 @@ Checked by: tests/testing/simulation/test_multi_partition.py, tests/testing/cana
 
 from collections.abc import Mapping, Sequence
 from random import Random
-from typing import Final
+from typing import Annotated, Final
 
 import msgspec
 
@@ -31,7 +31,7 @@ class Sell(msgspec.Struct, frozen=True, tag=True):
     """A sale of `euros` to a customer."""
 
     customer: str
-    euros: int
+    euros: Annotated[int, msgspec.Meta(gt=0, le=1_000)]
 
 
 def _apply(totals: Mapping[str, int], entry: Entry[Sell | ReceivedEvent]) -> Applied[int]:

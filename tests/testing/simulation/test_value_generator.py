@@ -2,6 +2,7 @@
 
 import datetime
 import enum
+import ipaddress
 import re
 import uuid
 from dataclasses import dataclass
@@ -10,11 +11,12 @@ from random import Random
 from typing import Annotated, Any, Literal, NamedTuple, TypedDict
 
 import msgspec
+import pydantic
 import pytest
 
 from ropewalk.core.codec import encode_value
 from ropewalk.errors import Rejected
-from ropewalk.testing.simulation.value_generator import make
+from ropewalk.testing.simulation.value_generator import make, make_json
 
 
 class Colour(enum.Enum):
@@ -95,6 +97,42 @@ def test_what_is_made_of_an_open_type_can_be_sent_as_json(kind: Any) -> None:
         assert msgspec.json.decode(msgspec.json.encode(value), type=kind) == value
 
 
+class Folder(pydantic.BaseModel):
+    name: Annotated[str, pydantic.Field(examples=["inbox", "sent"])]
+    parent: "Folder | None"
+    sizes: dict[Colour, pydantic.PositiveInt] = {}
+
+
+SCHEMA_TYPES = [
+    Annotated[int, pydantic.Field(gt=0, le=5)],
+    Annotated[int, pydantic.Field(lt=-10, multiple_of=7)],
+    Annotated[float, pydantic.Field(gt=0, lt=0.1)],
+    Annotated[float, pydantic.Field(gt=0)],
+    Annotated[float, pydantic.Field(ge=1, multiple_of=0.25)],
+    Annotated[str, pydantic.Field(min_length=5, max_length=6)],
+    Annotated[list[bool], pydantic.Field(min_length=4)],
+    tuple[Literal["on"], Colour | None],
+    *(datetime.date, pydantic.AwareDatetime, datetime.time, datetime.timedelta),
+    *(pydantic.UUID4, pydantic.HttpUrl, ipaddress.IPv4Address, ipaddress.IPv6Address),
+    Folder,
+    Any,
+]
+
+
+@pytest.mark.parametrize("kind", SCHEMA_TYPES, ids=str)
+def test_what_is_made_of_a_schema_is_valid(kind):
+    adapter, random = pydantic.TypeAdapter(kind), Random(1)
+    schema = adapter.json_schema()
+    values = [msgspec.json.encode(make_json(schema, schema.get("$defs", {}), random)) for _ in range(100)]
+    assert len({repr(adapter.validate_json(each, strict=True)) for each in values}) > 1
+
+
+def test_a_schemas_examples_are_its_only_values_and_its_integers_stay_small():
+    schema, random = Folder.model_json_schema(), Random(1)
+    assert {make_json(schema, schema["$defs"], random)["name"] for _ in range(50)} == {"inbox", "sent"}
+    assert {make_json({"type": "integer"}, {}, random) for _ in range(1000)} == {-1, 0, 1, 2, 3, 5, 10, 20, 100}
+
+
 def test_the_same_seed_makes_the_same_value() -> None:
     assert [make(Branch, Random(seed)) for seed in range(50)] == [make(Branch, Random(seed)) for seed in range(50)]
 
@@ -102,7 +140,7 @@ def test_the_same_seed_makes_the_same_value() -> None:
 def test_names_come_from_a_small_pool_and_edges_come_up() -> None:
     random = Random(2)
     names = [make(str, random) for _ in range(1000)]
-    assert len({*names}) < 10
+    assert len({*names}) <= 10
     assert "" in names
     assert {2**63 - 1, -(2**63)} <= {make(int, random) for _ in range(1000)}
     assert any(make(datetime.datetime, random).tzinfo is None for _ in range(1000))
