@@ -30,6 +30,9 @@ from ropewalk.runtime.cluster.scale_out import one_partition_capacity
 _RELEASE = "d38e3ce4"
 _WORKERS, _NODES = Shape("workers", 8), Shape("nodes", 6)
 _ROUTED, _TWO_ROUTERS = _WORKERS._replace(routers=1), _WORKERS._replace(routers=2)
+_EIGHT_CORES = _TWO_ROUTERS._replace(processes=6)
+"""Workers and routers on as many cores as `_WORKERS`."""
+
 _COMMANDS = (ONE_ROW, TWO_ROWS, JOB, WORKFLOW)
 
 _AIMS = {"8 workers": 0.8 * 8, "6 nodes": 0.6 * 6}
@@ -61,6 +64,7 @@ def run(setting: Setting) -> Result:
         *bounds(setting, "8 workers", _WORKERS, _COMMANDS),
         *bounds(setting, "8 workers with a router", _ROUTED, _COMMANDS),
         *bounds(setting, "8 workers with two routers", _TWO_ROUTERS, [ONE_ROW]),
+        *bounds(setting, "6 workers with two routers", _EIGHT_CORES, [ONE_ROW, QUERY]),
         *bounds(setting, "8 independent servers", Shape("independent servers", 8), [ONE_ROW]),
     ]
     with deploying(setting) as start:
