@@ -372,7 +372,7 @@ def _show(restored: Restored, service: Service | None, *, name: str, nodes: int 
         say("It replaces the original, whose nodes exit once they reach the archive.")
     if restored.held:
         say("It is held: it takes calls, but runs no jobs, timers or webhooks, and has no archive, link or mirror.")
-        say("If it replaces the original, start it, resend the lost calls, and run `ropewalk resume`.")
+        say("If it replaces the original, start it, resend any lost calls, and run `ropewalk resume`.")
         if not (restored.pending and restored.pending.paused):
             say("A node with an archive takes no writes until then. To resend calls first, restore with --paused.")
     for line in restored.pending.lines() if restored.pending else ():

@@ -19,7 +19,7 @@ _TOPIC: Final = "console-attempts"
 
 _REASONS: Final = {
     "conflict": "read rows that had changed",
-    "clock": "read the clock without a reserved time, or came too late for it",
+    "clock": "read the clock in a batch that was too small, too far from the leader, or late",
     "stale": "ran on a state that the leader no longer knew",
     "schema": "came during a migration, a split, a purge or a restore",
     "release": "came to a node whose code, constants or packages differ from the leader's",
