@@ -14,6 +14,7 @@ from tests.advice.workloads import answers
 
 SETTLE = {"name": "settle", "checks": True}
 BANKS = {"operations": [SETTLE], "writes_per_s": 2_000, "survive_region_loss": True, "spanning_share": 1}
+OUTGROWN = {"operations": [SETTLE], "server_used": 1, "growth": 5, "spanning_share": 1}
 NEAR_A_SPLIT = st.fixed_dictionaries(
     {"spanning_share": st.sampled_from([0, 0.005, 0.2, 0.5, 1]), "survive_region_loss": st.booleans()},
     optional={
@@ -74,18 +75,18 @@ def contradictions(stated):
 @example(BANKS, {})
 @example(BANKS, {"writes_per_s": 10, "reads_per_s": 20_000, "write_pause_s": 5})
 @example(BANKS, {"write_regions": 2, "survive_region_loss": False})
-@example({"operations": [SETTLE], "server_used": 1, "growth": 5, "spanning_share": 1}, {})
+@example(OUTGROWN, {})
 def test_a_design_agrees_with_its_advice(stated, more):
     assert [*contradictions(stated | more)] == []
 
 
 @pytest.mark.parametrize(
-    ("name", "planted", "finding"),
+    ("name", "planted", "stated", "finding"),
     [
-        ("sizing._leaders_min", lambda *_: 1, "it splits for more writes, and takes fewer"),
-        ("rules.SPANNING_COMMITS", 1, "it is faster than the network"),
+        ("sizing._leaders_min", lambda *_: 1, OUTGROWN, "it splits for more writes, and takes fewer"),
+        ("rules.SPANNING_COMMITS", 1, BANKS, "it is faster than the network"),
     ],
 )
-def test_a_planted_contradiction_is_found(name, planted, finding, monkeypatch):
+def test_a_planted_contradiction_is_found(name, planted, stated, finding, monkeypatch):
     monkeypatch.setattr(f"ropewalk.advice.{name}", planted)
-    assert [*contradictions(BANKS)] == [finding]
+    assert [*contradictions(stated)] == [finding]
