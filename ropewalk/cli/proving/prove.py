@@ -121,7 +121,6 @@ def _apart_ms(text: str) -> Sequence[float]:
     type=click.IntRange(1, PARTITIONS_MAX),
     help="For an app: use this many partitions. Simulations then also check concurrent calls for serializability.",
 )
-@click.option("--handlers", is_flag=True, help="Has no effect: a simulation always calls an app's event handlers.")
 @click.option(
     "--nodes",
     type=click.Choice(["1", "3", "5"]),
@@ -184,7 +183,7 @@ def _apart_ms(text: str) -> Sequence[float]:
 def prove(
     context: click.Context, service: str, *, commands: str | None, seeds: int | None, first: int, seed: int | None,
     nodes: str, seconds: float, faults: str, rate: int | None, streams: str, regions: str, html: Path | None,
-    as_json: bool, access: bool, partitions: int | None, fast_failover: bool, handlers: bool,
+    as_json: bool, access: bool, partitions: int | None, fast_failover: bool,
 ) -> None:  # fmt: skip
     """Test an app or a service in simulations with injected faults.
 
@@ -217,8 +216,8 @@ def prove(
     proof = Proof(_own_service_of(service, nodes) or service, commands, partitions, seed is not None, nodes == "1")
     context.with_resource(_calling_handlers(proof))
     _check(proof, nodes)
-    if (access or partitions or handlers) and _app(proof) is None:
-        option = "--access" if access else "--partitions" if partitions else "--handlers"
+    if (access or partitions) and _app(proof) is None:
+        option = "--access" if access else "--partitions"
         raise click.UsageError(f"{option} needs an app, and {service} is not one. Leave the option out.")
     _check_options(context, service, nodes)
     if fast_failover and (nodes != "3" or streams != "2" or service in PROVED):
@@ -276,12 +275,12 @@ def _check_options(context: click.Context, service: str, nodes: str) -> None:
     """Raise UsageError for an option that doesn't apply to this service and number of nodes."""
     others, needs = ["seconds", "faults", "rate", "streams", "regions", "html", "access"], "needs --nodes 3"
     if nodes != "1":
-        others, needs = ["seeds", "handlers"], "needs --nodes 1"
+        others, needs = ["seeds"], "needs --nodes 1"
         if service in PROVED:
             others = ["seeds", "faults", "rate", "streams", "regions", "html"]
             needs = f"can't be used with {service} --nodes {nodes}"
         elif nodes == "5":
-            others, needs = ["seeds", "regions", "handlers"], "can't be used with --nodes 5"
+            others, needs = ["seeds", "regions"], "can't be used with --nodes 5"
     for other in others:
         if context.get_parameter_source(other) is click.core.ParameterSource.COMMANDLINE:
             raise click.UsageError(f"--{other} {needs}.")

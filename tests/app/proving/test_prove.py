@@ -145,8 +145,6 @@ def test_a_value_that_only_a_validator_knows_needs_examples(examples):
     [
         ([f"{__name__}:sound", "--commands", f"{__name__}:holds_app"], "An app's calls are made from its signatures"),
         ([f"{__name__}:sound", "--access"], "--access needs --nodes 3"),
-        (["payments", "--handlers"], "--handlers needs an app"),
-        ([f"{__name__}:sound", "--handlers", "--nodes", "3"], "--handlers needs --nodes 1"),
         (["payments", "--partitions", "4"], "--partitions needs an app"),
         (["payments", "--nodes", "3", "--access"], "--access needs an app"),
     ],

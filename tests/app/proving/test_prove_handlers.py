@@ -83,8 +83,7 @@ def test_the_handler_of_a_kafka_topic_is_called_too():
         assert "AttributeError" in run_app(app, 0).claim
 
 
-@pytest.mark.parametrize("flags", [[], ["--handlers"]])
-def test_the_command_calls_the_handlers(flags):
-    found = CliRunner().invoke(prove, [f"{__name__}:faulty", "--seed", "0", *flags])
+def test_the_command_calls_the_handlers():
+    found = CliRunner().invoke(prove, [f"{__name__}:faulty", "--seed", "0"])
     assert found.exit_code == 1
     assert "nobody_is_in_debt" in found.output
