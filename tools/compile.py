@@ -148,7 +148,7 @@ def _c_command() -> list[str]:
     if not shutil.which(compiler[0]):
         raise CompileFailed(f"There is no C compiler ({compiler[0]}). Install gcc or clang, or set CC.")
     if not Path(sysconfig.get_path("include"), "Python.h").exists():
-        raise CompileFailed("Python's C headers are missing. On Debian and Ubuntu, install python3-dev.")
+        raise CompileFailed("Python's C headers are missing. On Debian and Ubuntu, install python3.15-dev.")
     given = [flag for name in ("ARCHFLAGS", "CFLAGS", "LDFLAGS") for flag in shlex.split(os.environ.get(name, ""))]
     return [*compiler, *_C_FLAGS, *(_MACOS_FLAGS if sys.platform == "darwin" else _LINUX_FLAGS), *given]
 
