@@ -116,6 +116,20 @@ class DirectCommands:
             self._timer = None
             self._loop.call_soon(self._submit, context=self._context)
 
+    def add_frame(self, request: DirectRequest) -> None:
+        """Answer a query as it arrives, unless it may be traced, or other requests wait that it can join."""
+        samples = request.route.samples
+        if self._arrived or self.unanswered or (samples is not None and samples.is_due):
+            self.add(request)
+        else:
+            self._context.copy().run(self._submit_alone, request)
+
+    def _submit_alone(self, request: DirectRequest) -> None:
+        for batch in query_batches(self, (request,)):
+            if batch.received:
+                batch.submit()
+        self.callers = max(self.unanswered, self.callers * 3 // 4)
+
     def end_read(self, responder: Responder) -> None:
         """Submit a connection's request at once if it has been the only caller, so that no other will join it."""
         self._lone_reads = self._lone_reads + 1 if id(responder) == self._last_reader else 0

@@ -14,7 +14,6 @@ Checked by: tests/http/test_direct_queries.py, tests/http/test_lone_queries.py
 import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
 from contextvars import copy_context
 from itertools import chain
 from time import monotonic
@@ -26,6 +25,7 @@ from starlette.types import Scope
 
 from ropewalk.core.machine import NO_ID
 from ropewalk.http.budgets import Claim, admit, admit_together, is_idle
+from ropewalk.http.frames import ANSWER_HEAD, MARK
 from ropewalk.http.limits import UNCOUNTED_BYTES
 from ropewalk.http.protocol.direct_requests import (
     OK,
@@ -151,8 +151,7 @@ def _answer_alone(owner: BatchOwner, request: DirectRequest) -> list["QueryBatch
     # As in a task, the context variables that a query sets must not outlast it.
     outcome = None if replica is None else copy_context().run(replica.read_at_once, query)
     is_quick = (monotonic() - start_s) * 1e9 < SLOW_NS
-    if is_quick and type(outcome) is ReadAnswer and (response := _small_response(handler, partition, outcome)):
-        request.responder.respond(OK, response)
+    if is_quick and type(outcome) is ReadAnswer and _respond_if_small(request, partition, outcome):
         if claim is not None:
             claim.close()
         return []
@@ -172,14 +171,24 @@ def _parsed(request: DirectRequest, terms: DirectTerms, home_of: Callable[[Any],
     return 0 if home_of is None else home_of(query), handler.encode(query, terms.caller, terms.deadline_s)
 
 
-def _small_response(handler: QueryHandler, partition: PartitionHandle, read: ReadAnswer) -> bytes | None:
-    """Return the response for an answer, or None if it has no result, or one that counts in a budget."""
-    with suppress(Exception):
-        result = handler.result(read.answer)
-        template, envelope_bytes = response_template(b"answer", partition.token(read.position), handler.headers)
-        if (size := len(result) + envelope_bytes) <= UNCOUNTED_BYTES:
-            return template % (size, result)
-    return None
+def _respond_if_small(request: DirectRequest, partition: PartitionHandle, read: ReadAnswer) -> bool:
+    """Send an answer, or return False if it has no result, or one that counts in a budget."""
+    handler: QueryHandler = request.route.handler  # type: ignore[assignment]
+    try:
+        result, token = handler.result(read.answer), partition.token(read.position)
+    except Exception:  # noqa: BLE001 - its batch reports it
+        return False
+    if request.respond_with_frame is not None:
+        if len(result) > UNCOUNTED_BYTES:
+            return False
+        text = str(token).encode("latin-1")
+        request.respond_with_frame(ANSWER_HEAD.pack(MARK, len(text), len(result)) + text + result)
+        return True
+    template, envelope_bytes = response_template(b"answer", token, handler.headers)
+    if (size := len(result) + envelope_bytes) > UNCOUNTED_BYTES:
+        return False
+    request.responder.respond(OK, template % (size, result))
+    return True
 
 
 def _decline(requests: Iterable[DirectRequest]) -> None:

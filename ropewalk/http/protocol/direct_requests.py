@@ -172,6 +172,8 @@ class DirectRequest(msgspec.Struct):
     """The response for the application to send. It moves to the next `scope`, so that the batch doesn't keep it."""
     is_returned: bool = False
     """True once a leader has not taken it unparsed."""
+    respond_with_frame: Callable[[bytes], None] | None = None
+    """Sends a frame instead of a response, if the request came as one."""
 
     def scope(self) -> Scope:
         """Return a new ASGI scope for the request, whose body has arrived."""

@@ -18,7 +18,7 @@ from ropewalk.http.clients.connection_pool import ConnectionPool
 from ropewalk.http.clients.transport import FirstAttempt, HttpRequest
 from ropewalk.runtime.service.operations import TOKEN
 
-_REPEATS_MAX: Final = 16
+_REPEATS_MAX: Final = 64
 """Reads between two ordinary attempts. The search for a server's workers is delayed by as many."""
 
 _TRUSTED_S: Final = 0.001
@@ -68,15 +68,15 @@ class RepeatedReads:
         if (http := pool.borrow(None, discovers=False, trusted_s=_TRUSTED_S)) is None:
             return None
         self._repeats_left -= 1
-        began_s = pool.now_s()
+        began_s, connection = pool.now_s(), http.connection
         try:
-            http.send(known.head, work.call.arguments)
-            http.connection.wait_sync(known.wait_s)
+            http.send(known.head, work.call.arguments, pool.frames)
+            connection.wait_sync(known.wait_s)
         except BaseException:
             http.close()
             raise
         if (
-            (response := http.connection.response) is not None
+            (response := connection.response) is not None
             and response.status == _OK
             and not (response.why or http.sets_cookie(response))
             and (reply := reply_in(response.body, work.function)) is not None

@@ -103,13 +103,16 @@ class Session:
         """Return the result and token of a query whose caller was checked, or None if the node must answer it."""
         return self._read(function, call, caller, self._permit)
 
-    def read_as_sent(self, function: Function[Any, Any], sent: Call) -> tuple[bytes, str] | None:
-        """Do as `read` does with a call for the node's route, which it validates and checks as that would."""
-        permit = self._permit
-        if function.name not in permit.queries or len(sent.arguments) > _ARGUMENT_BYTES_MAX:
+    def read_as_sent(self, function: Function[Any, Any], call: Call) -> tuple[bytes, str] | None:
+        """Do as `read` does with a connected app's call, which it validates and checks as the node's route would."""
+        permit, arguments = self._permit, function.arguments
+        if function.name not in permit.queries or len(call.arguments) > _ARGUMENT_BYTES_MAX:
             return None
         try:
-            call = function.call_from(sent.arguments)
+            if (sent := arguments.for_server(call.arguments)) is not call.arguments:
+                call = function.call_from(arguments.with_described_types(sent, call.arguments))
+            elif not arguments.has_only_data:
+                call = function.call_from(sent)
             if permit.caller is not None and permit.caller.only:
                 function.check_caller(permit.caller, call)
         except RopewalkError:

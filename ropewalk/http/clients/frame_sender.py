@@ -1,0 +1,101 @@
+"""The client's side of `ropewalk.http.frames`: it sends a query as a frame once its connection has a handle for it.
+
+Promise:    a frame's answer has the form of an HTTP response. That of a proxy which can't read frames counts as a
+            lost connection, so the query is sent again, and after a few of those a URL gets no more frames.
+Checked by: tests/http/test_frames.py
+"""
+
+from typing import Final
+
+import msgspec
+
+from ropewalk.http.frames import ANSWER_HEAD, ARGUMENT_BYTES_MAX, EMPTY_LINE, FRAMES, HANDLE_BYTES, MARK, QUERY_HEAD
+from ropewalk.net.http_client.connection import HttpConnection, Response, ResponseParser
+from ropewalk.runtime.service.operations import TOKEN
+
+_TRIALS_MAX: Final = 3
+_TOKEN: Final = TOKEN.lower().encode()
+_LOST: Final = Response(0, [], b"", "the connection ended after a frame")
+
+
+class FrameTrials(msgspec.Struct):
+    """How many more connections to a URL may send their first frame, until one is answered. Races only miscount."""
+
+    left: int = _TRIALS_MAX
+
+
+class FrameSender:
+    """The queries of one connection."""
+
+    def __init__(self, connection: HttpConnection) -> None:
+        self._connection = connection
+        self.handles: dict[bytes, bytes] = {}
+        """By the head of their request."""
+        self.trials = FrameTrials()
+        self.is_proven = False
+
+    def send(self, head: bytes, arguments: bytes, trials: FrameTrials) -> bool:
+        """Send a query as a frame, or ask for its handle. Return False if it must go as an ordinary request."""
+        if len(arguments) > ARGUMENT_BYTES_MAX or not (self.is_proven or trials.left > 0):
+            return False
+        if (handle := self.handles.get(head)) is None:
+            request = b"%bConnection: %b\r\nContent-Length: %d\r\n\r\n%b" % (head, FRAMES, len(arguments), arguments)
+            self._connection.send(request, _OfferParser(self.handles, head))
+            return True
+        if not self.is_proven:
+            self.trials = trials
+            trials.left -= 1
+        frame = QUERY_HEAD.pack(MARK, handle, len(arguments), EMPTY_LINE) + arguments
+        self._connection.send(frame, _AnswerParser(self))
+        return True
+
+
+class _OfferParser(ResponseParser):
+    """A parser that keeps the handle in a response."""
+
+    def __init__(self, handles: dict[bytes, bytes], head: bytes) -> None:
+        super().__init__()
+        self._handles, self._head = handles, head
+
+    def response(self) -> Response:
+        response = super().response()
+        if len(handle := response.header(FRAMES)) == HANDLE_BYTES:
+            self._handles[self._head] = handle.encode("latin-1")
+        return response
+
+
+class _AnswerParser(msgspec.Struct):
+    """A parser of the answer to a frame, which may be an HTTP response."""
+
+    sender: FrameSender
+    is_over: bool = False
+    keeps_connection: bool = False
+    received: bytes = b""
+    http: ResponseParser | None = None
+
+    def feed(self, data: bytes) -> None:
+        if self.http is None and (self.received or data.startswith(MARK)):
+            self.received = frame = self.received + data
+            if len(frame) >= ANSWER_HEAD.size:
+                _, token_bytes, result_bytes = ANSWER_HEAD.unpack_from(frame)
+                size = ANSWER_HEAD.size + token_bytes + result_bytes
+                self.is_over, self.keeps_connection = len(frame) >= size, len(frame) == size
+            return
+        self.http = self.http or ResponseParser()
+        self.http.feed(data)
+        self.is_over, self.keeps_connection = self.http.is_over, self.http.keeps_connection
+
+    def response(self) -> Response:
+        # A proxy closes a connection on which it can't find the start of the next request.
+        if not self.keeps_connection:
+            return _LOST
+        if not self.sender.is_proven:
+            self.sender.is_proven, self.sender.trials.left = True, _TRIALS_MAX
+        if self.http is not None:
+            return self.http.response()
+        frame = self.received
+        result_at = ANSWER_HEAD.size + ANSWER_HEAD.unpack_from(frame)[1]
+        return Response(200, [(_TOKEN, frame[ANSWER_HEAD.size : result_at])], b'{"answer":%b}' % frame[result_at:])
+
+    def response_at_end(self, _: Exception | None, /) -> Response:
+        return _LOST
