@@ -49,6 +49,14 @@ def test_the_wheel_serves_its_own_copy_of_swagger_ui_with_the_licence(built: Pat
     assert {each.name for each in Path(folder).iterdir()} == {"LICENSE", *served}
 
 
+def test_an_older_python_is_told_which_one_it_needs(tmp_path):
+    program = "import platform, hatchling.cli; platform.python_version = lambda: '3.11.7'; hatchling.cli.hatchling()"
+    command = [sys.executable, "-c", program, "build", "-t", "wheel", "-d", tmp_path]
+    ran = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert ran.returncode == 1
+    assert "Ropewalk needs Python >=3.15, and this is 3.11.7." in ran.stdout + ran.stderr
+
+
 def test_the_release_has_the_same_version_everywhere() -> None:
     version = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
     sections = re.findall(r"^## (.+)$", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)
