@@ -54,7 +54,7 @@ HEADING = re.compile(r"^#+ (.*)$", re.MULTILINE)
 COMMAND = re.compile(r"(?:^|[|;&({!]) *(?:(?:do|then|if|until|while|timeout \d+) )*([\w-]+)(?= [^=]|$)", re.MULTILINE)
 SLOW_MACHINE_MESSAGES = (
     r".* ran for [\d.]+ s, and all other calls waited\..*",
-    r".* has run for \d+ s, and all other calls wait\. Its stack:(\n  .*)*",
+    r".* has run for \d+ s, and all other calls wait\. Its stack:.*(\n  .*)*",
     r".*Waiting for the NATS servers\..*",
     r".*: [\d,]+( of [\d,]+)? are done(, with about .* left)?\.",
     r"(Restoring|Checking|Finding cascades|Repair \S+|Undo of \S+): [\d,]+( of [\d,]+)? (rows|records and files)",
