@@ -24,6 +24,8 @@ from ropewalk.core.release_skew import PREVIOUS_RELEASE, skew_problem
 from ropewalk.errors import Failed, NotAccepted, OutcomeUnknown, Rejected, RopewalkError, Unseen, sentence
 from ropewalk.http.responses import whole_response
 
+TYPE_PREFIX: Final = "urn:ropewalk:problem:"
+
 MEDIA_TYPE: Final = "application/problem+json"
 
 INTERNAL_ERROR: Final = "internal_error"
@@ -163,7 +165,7 @@ def _response(
     headers: dict[str, str] | None = None,
 ) -> Response:
     body = {
-        "type": f"urn:ropewalk:problem:{name}",
+        "type": f"{TYPE_PREFIX}{name}",
         "title": _TITLES.get(status, status.phrase),
         "status": status.value,
         "detail": detail,

@@ -265,6 +265,31 @@ async def test_frames_go_on_after_the_server_has_closed_their_connections(edge, 
                 assert await asyncio.to_thread(app.read.call_sync, "ada") == "hi"
 
 
+async def test_a_server_that_shuts_down_still_answers_a_frame(edge, frames, monkeypatch):
+    def shut_down_first(_, request):
+        request.responder.shutdown()
+        request.responder.decline(request)
+
+    with client_of(edge.url) as app:
+        await app.write.call("ada", "hi")
+        await asyncio.to_thread(until_framed, app, frames)
+        monkeypatch.setattr(DirectCommands, "add_frame", shut_down_first)
+        edge.app.runs.clear()
+        assert await asyncio.to_thread(app.read.call_sync, "ada") == "hi"
+        assert edge.app.runs == {"ada": 1}
+
+
+async def test_a_proxy_that_refuses_frames_and_keeps_its_connections_gets_three(edge, frames, monkeypatch):
+    def refuse(_, request):
+        request.responder.respond(400, b"content-length: 3\r\n\r\nBad")
+
+    monkeypatch.setattr(DirectCommands, "add_frame", refuse)
+    with client_of(edge.url) as app:
+        await app.write.call("ada", "hi")
+        assert {await asyncio.to_thread(app.read.call_sync, "ada") for _ in range(30)} == {"hi"}
+    assert frames == {"sent": 3}
+
+
 @pytest.mark.parametrize(("passed_on", "expected"), [("''", {}), ("$http_connection", {"sent": 3})])
 async def test_nginx_gets_no_frames_or_three_if_it_passes_the_offer_on(edge, tmp_path, frames, passed_on, expected):
     def read():

@@ -73,7 +73,7 @@ class ConnectionPool:
         """Guards `_idle`. Nothing waits or does I/O while it is held."""
         self._is_closed = False
         self.now_s = thread_safe_clock()
-        self.frames = FrameTrials()
+        self.frame_trials = FrameTrials()
         self._nodes: dict[str, int] = {}
         """The number of workers of each node at this URL. A TCP load balancer has several."""
         self._discoveries, self._discovery_ends_s = 0, 0.0

@@ -1,7 +1,7 @@
 """The client's side of `ropewalk.http.frames`: it sends a query as a frame once its connection has a handle for it.
 
-Promise:    a frame's answer has the form of an HTTP response. That of a proxy which can't read frames counts as a
-            lost connection, so the query is sent again, and after a few of those a URL gets no more frames.
+Promise:    a frame's answer has the form of an HTTP response. A proxy's refusal counts as a lost connection, so the
+            query is sent again, and after a few of those a URL gets no more frames.
 Checked by: tests/http/test_frames.py
 """
 
@@ -10,12 +10,15 @@ from typing import Final
 import msgspec
 
 from ropewalk.http.frames import ANSWER_HEAD, ARGUMENT_BYTES_MAX, EMPTY_LINE, FRAMES, HANDLE_BYTES, MARK, QUERY_HEAD
+from ropewalk.http.problems import TYPE_PREFIX
 from ropewalk.net.http_client.connection import HttpConnection, Response, ResponseParser
 from ropewalk.runtime.service.operations import TOKEN
 
 _TRIALS_MAX: Final = 3
 _TOKEN: Final = TOKEN.lower().encode()
-_LOST: Final = Response(0, [], b"", "the connection ended after a frame")
+_OWN_PROBLEM: Final = TYPE_PREFIX.encode()
+_REFUSED: Final = Response(0, [], b"", "a proxy has refused a frame")
+_CUT_OFF: Final = Response(0, [], b"", "the connection closed before the answer to a frame")
 
 
 class FrameTrials(msgspec.Struct):
@@ -29,24 +32,23 @@ class FrameSender:
 
     def __init__(self, connection: HttpConnection) -> None:
         self._connection = connection
-        self.handles: dict[bytes, bytes] = {}
+        self._handles: dict[bytes, bytes] = {}
         """By the head of their request."""
-        self.trials = FrameTrials()
-        self.is_proven = False
+        self.reaches_node = False
+        """True once a node has answered a frame."""
 
     def send(self, head: bytes, arguments: bytes, trials: FrameTrials) -> bool:
         """Send a query as a frame, or ask for its handle. Return False if it must go as an ordinary request."""
-        if len(arguments) > ARGUMENT_BYTES_MAX or not (self.is_proven or trials.left > 0):
+        if len(arguments) > ARGUMENT_BYTES_MAX or not (self.reaches_node or trials.left > 0):
             return False
-        if (handle := self.handles.get(head)) is None:
+        if (handle := self._handles.get(head)) is None:
             request = b"%bConnection: %b\r\nContent-Length: %d\r\n\r\n%b" % (head, FRAMES, len(arguments), arguments)
-            self._connection.send(request, _OfferParser(self.handles, head))
+            self._connection.send(request, _OfferParser(self._handles, head))
             return True
-        if not self.is_proven:
-            self.trials = trials
+        if not self.reaches_node:
             trials.left -= 1
         frame = QUERY_HEAD.pack(MARK, handle, len(arguments), EMPTY_LINE) + arguments
-        self._connection.send(frame, _AnswerParser(self))
+        self._connection.send(frame, _AnswerParser(self, trials))
         return True
 
 
@@ -68,6 +70,7 @@ class _AnswerParser(msgspec.Struct):
     """A parser of the answer to a frame, which may be an HTTP response."""
 
     sender: FrameSender
+    trials: FrameTrials
     is_over: bool = False
     keeps_connection: bool = False
     received: bytes = b""
@@ -86,16 +89,19 @@ class _AnswerParser(msgspec.Struct):
         self.is_over, self.keeps_connection = self.http.is_over, self.http.keeps_connection
 
     def response(self) -> Response:
-        # A proxy closes a connection on which it can't find the start of the next request.
-        if not self.keeps_connection:
-            return _LOST
-        if not self.sender.is_proven:
-            self.sender.is_proven, self.sender.trials.left = True, _TRIALS_MAX
-        if self.http is not None:
-            return self.http.response()
-        frame = self.received
-        result_at = ANSWER_HEAD.size + ANSWER_HEAD.unpack_from(frame)[1]
-        return Response(200, [(_TOKEN, frame[ANSWER_HEAD.size : result_at])], b'{"answer":%b}' % frame[result_at:])
+        if self.http is None:
+            _, token_bytes, result_bytes = ANSWER_HEAD.unpack_from(frame := self.received)
+            result_at = ANSWER_HEAD.size + token_bytes
+            body = b'{"answer":%b}' % frame[result_at : result_at + result_bytes]
+            response = Response(200, [(_TOKEN, frame[ANSWER_HEAD.size : result_at])], body)
+        else:
+            response = self.http.response()
+        if not self.sender.reaches_node:
+            if not (response.header(_TOKEN) or _OWN_PROBLEM in response.body):
+                self.keeps_connection = False
+                return _REFUSED
+            self.sender.reaches_node, self.trials.left = True, _TRIALS_MAX
+        return response
 
     def response_at_end(self, _: Exception | None, /) -> Response:
-        return _LOST
+        return _CUT_OFF

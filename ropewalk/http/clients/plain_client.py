@@ -136,9 +136,9 @@ class PlainClient:
             head += f"authorization: {self._authorization()}\r\n"
         return head.encode("ascii")
 
-    def send(self, head: bytes, content: bytes, frames: FrameTrials | None = None) -> None:
-        """Send a request on the open connection without waiting. With its URL's `frames`, a query may go as one."""
-        if frames is None or self._frames is None or not self._frames.send(head, content, frames):
+    def send(self, head: bytes, content: bytes, trials: FrameTrials | None = None) -> None:
+        """Send a request on the open connection without waiting. With its URL's `trials`, it may be a frame."""
+        if trials is None or self._frames is None or not self._frames.send(head, content, trials):
             self.connection.send(b"%bContent-Length: %d\r\n\r\n%b" % (head, len(content), content))
 
     async def resume(self, method: str, path: str, params: Params) -> httpx.Response:

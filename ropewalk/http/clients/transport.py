@@ -171,7 +171,7 @@ class FirstAttempt:
         headers = _headers_of(request, _first_deadline(deadline_s))
         self._span = start_call(request.method, self.url, headers)
         self.head = self.http.head_of(request.method, request.path, request.params, headers)
-        self.http.send(self.head, request.body or b"", self.pool.frames if may_be_frame else None)
+        self.http.send(self.head, request.body or b"", self.pool.frame_trials if may_be_frame else None)
 
     def finish(self, status: int) -> None:
         """Give the connection back, after the caller has used its response."""

@@ -17,7 +17,7 @@ _HEADER_BYTES: Final = 128
 
 
 class PreparedQueries:
-    """The routes and headers of a connection's requests, by their handles."""
+    """The routes and headers of a connection's requests, by their handles. Once it is full, others stay requests."""
 
     def __init__(self) -> None:
         self._requests: dict[bytes, tuple[DirectRoute, dict[bytes, bytes]]] = {}

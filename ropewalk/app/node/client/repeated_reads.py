@@ -70,7 +70,7 @@ class RepeatedReads:
         self._repeats_left -= 1
         began_s, connection = pool.now_s(), http.connection
         try:
-            http.send(known.head, work.call.arguments, pool.frames)
+            http.send(known.head, work.call.arguments, pool.frame_trials)
             connection.wait_sync(known.wait_s)
         except BaseException:
             http.close()
