@@ -14,7 +14,7 @@ from functools import partial
 from hashlib import sha256
 from pathlib import Path
 from random import Random
-from typing import Any
+from typing import Any, Final
 from unittest.mock import patch
 
 import psycopg
@@ -30,6 +30,10 @@ from ropewalk.advice.measurement.postgresql import address
 from ropewalk.host.system import free_ports
 
 _AMOUNT = Decimal("1.50")
+
+_TURNS: Final = 10
+"""The turns of each call in a round. The machine's speed changes within seconds, and must be the same for all."""
+
 _REMOTE_READ = "a lone read through app.connect over TCP"
 
 _HOSTS = "local all all trust\nhost postgres reader 127.0.0.1/32 trust\n"
@@ -72,12 +76,12 @@ def run(setting: Setting) -> Result:
         }
         rounds: dict[str, list[Round]] = {name: [] for name in calls}
         reader = connection.local_reader
-        for number in range(setting.scale.rounds + 1):
-            setting.tell(f"round {number}")
+        for number in range((setting.scale.rounds + 1) * _TURNS):
+            setting.tell(f"round {number // _TURNS}")
             for name, call in calls.items():
                 connection.local_reader = None if name == _REMOTE_READ else reader
-                rounds[name].append(_round(call, setting.scale.seconds / len(calls), Random(number)))
-    waits = {name: _measure(name, each[1:]) for name, each in rounds.items()}
+                rounds[name].append(_round(call, setting.scale.seconds / len(calls) / _TURNS, Random(number)))
+    waits = {name: _measure(name, each[_TURNS:]) for name, each in rounds.items()}
 
     def against(what: str, way: str = "", *, must: float | None, aim: float) -> Measure:
         ours, theirs = (waits[f"a lone {what} {each}{way}"].value for each in ("through app.connect", "with psycopg"))
