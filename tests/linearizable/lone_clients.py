@@ -21,7 +21,7 @@ def count_endings(patch):
         return lambda *arguments: endings.update([method.__name__]) or method(*arguments)
 
     def repeat(*arguments, ask=RepeatedReads.ask):
-        if answer := ask(*arguments):
+        if isinstance(answer := ask(*arguments), tuple):
             endings.update(["finish"])
         return answer
 

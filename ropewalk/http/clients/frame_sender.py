@@ -5,7 +5,7 @@ Promise:    a frame's answer has the form of an HTTP response. A proxy's refusal
 Checked by: tests/http/test_frames.py
 """
 
-from typing import Final
+from typing import Final, cast
 
 import msgspec
 
@@ -15,6 +15,7 @@ from ropewalk.net.http_client.connection import HttpConnection, Response, Respon
 from ropewalk.runtime.service.operations import TOKEN
 
 _TRIALS_MAX: Final = 3
+_HEAD_BYTES: Final = ANSWER_HEAD.size
 _TOKEN: Final = TOKEN.lower().encode()
 _OWN_PROBLEM: Final = TYPE_PREFIX.encode()
 _REFUSED: Final = Response(0, [], b"", "a proxy has refused a frame")
@@ -25,6 +26,13 @@ class FrameTrials(msgspec.Struct):
     """How many more connections to a URL may send their first frame, until one is answered. Races only miscount."""
 
     left: int = _TRIALS_MAX
+
+
+class FramedResponse(Response, frozen=True, kw_only=True):
+    """The response that a frame stands for, with its parts."""
+
+    result: bytes
+    token: str
 
 
 class FrameSender:
@@ -74,28 +82,29 @@ class _AnswerParser(msgspec.Struct):
     is_over: bool = False
     keeps_connection: bool = False
     received: bytes = b""
+    framed: FramedResponse | None = None
     http: ResponseParser | None = None
 
     def feed(self, data: bytes) -> None:
         if self.http is None and (self.received or data.startswith(MARK)):
             self.received = frame = self.received + data
-            if len(frame) >= ANSWER_HEAD.size:
-                _, token_bytes, result_bytes = ANSWER_HEAD.unpack_from(frame)
-                size = ANSWER_HEAD.size + token_bytes + result_bytes
-                self.is_over, self.keeps_connection = len(frame) >= size, len(frame) == size
+            if len(frame) < _HEAD_BYTES:
+                return
+            _, token_bytes, result_bytes = ANSWER_HEAD.unpack_from(frame)
+            result_at = _HEAD_BYTES + token_bytes
+            if len(frame) >= (size := result_at + result_bytes):
+                token, result = frame[_HEAD_BYTES:result_at], frame[result_at:size]
+                self.is_over, self.keeps_connection = True, len(frame) == size
+                self.framed = FramedResponse(
+                    200, [(_TOKEN, token)], b'{"answer":%b}' % result, result=result, token=token.decode("latin-1")
+                )
             return
         self.http = self.http or ResponseParser()
         self.http.feed(data)
         self.is_over, self.keeps_connection = self.http.is_over, self.http.keeps_connection
 
     def response(self) -> Response:
-        if self.http is None:
-            _, token_bytes, result_bytes = ANSWER_HEAD.unpack_from(frame := self.received)
-            result_at = ANSWER_HEAD.size + token_bytes
-            body = b'{"answer":%b}' % frame[result_at : result_at + result_bytes]
-            response = Response(200, [(_TOKEN, frame[ANSWER_HEAD.size : result_at])], body)
-        else:
-            response = self.http.response()
+        response = self.framed or cast(ResponseParser, self.http).response()
         if not self.sender.reaches_node:
             if not (response.header(_TOKEN) or _OWN_PROBLEM in response.body):
                 self.keeps_connection = False

@@ -26,7 +26,7 @@ import msgspec
 from ropewalk.core.logged_callers import attributed
 from ropewalk.core.machine import NO_ID, AttributedRequest, Request
 from ropewalk.host.linger import Linger
-from ropewalk.http.protocol.direct_queries import query_batches
+from ropewalk.http.protocol.direct_queries import answer_alone, query_batches
 from ropewalk.http.protocol.direct_requests import (
     OK,
     STAMP_HEADER,
@@ -125,9 +125,8 @@ class DirectCommands:
             self._context.copy().run(self._submit_alone, request)
 
     def _submit_alone(self, request: DirectRequest) -> None:
-        for batch in query_batches(self, (request,)):
-            if batch.received:
-                batch.submit()
+        for batch in answer_alone(self, request):
+            batch.submit()
         self.callers = max(self.unanswered, self.callers * 3 // 4)
 
     def end_read(self, responder: Responder) -> None:

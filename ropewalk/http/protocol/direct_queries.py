@@ -59,8 +59,8 @@ _KEPT_HERE_S: Final = 1.0
 
 def query_batches(owner: BatchOwner, arrived: Sequence[DirectRequest]) -> list["QueryBatch"]:
     """Group queries by their service and terms. Decline those that are unusual, invalid or beyond a budget."""
-    if len(arrived) == 1 and _is_plain(arrived[0]):
-        return _answer_alone(owner, arrived[0])
+    if len(arrived) == 1 and is_plain(arrived[0]):
+        return answer_alone(owner, arrived[0])
     groups = defaultdict(list)
     for each in arrived:
         stated = tuple(map(each.headers.get, _TERM_HEADERS))
@@ -76,11 +76,11 @@ def query_batches(owner: BatchOwner, arrived: Sequence[DirectRequest]) -> list["
         if _wants_stream(first):
             _decline(requests)
             continue
-        is_plain = len(stated) == len(_TERM_HEADERS) and TOKEN_HEADER not in first.headers
+        is_strong = len(stated) == len(_TERM_HEADERS) and TOKEN_HEADER not in first.headers
         try:
             terms = terms_of(first)
             scope = terms.scope or first.scope()
-            level = STRONG if is_plain else cast(QueryHandler, route.handler).level_of(HttpRequest(scope))
+            level = STRONG if is_strong else cast(QueryHandler, route.handler).level_of(HttpRequest(scope))
         except Exception:  # noqa: BLE001 - the application decides on each request
             _decline(requests)
             continue
@@ -122,7 +122,7 @@ def _unparsed_batches(owner: BatchOwner, unparsed: UnparsedRequests, scope: Scop
     return [_UnparsedBatch(owner, terms, unparsed.routed, received, level=STRONG, claim=claim, unparsed=unparsed)]
 
 
-def _is_plain(request: DirectRequest) -> bool:
+def is_plain(request: DirectRequest) -> bool:
     """Return True if a request asks for one answer, and can't name a read level."""
     return not (request.query_string or TOKEN_HEADER in request.headers or _wants_stream(request))
 
@@ -131,12 +131,12 @@ def _wants_stream(request: DirectRequest) -> bool:
     return b"text/event-stream" in request.headers.get(b"accept", b"").lower()
 
 
-def _answer_alone(owner: BatchOwner, request: DirectRequest) -> list["QueryBatch"]:
+def answer_alone(owner: BatchOwner, request: DirectRequest) -> list["QueryBatch"]:
     """Answer or decline a Strong query. Return a batch for what is left, unless it has a small result at once."""
     route, start_s = request.route, monotonic()
     handler: QueryHandler = route.handler  # type: ignore[assignment]
     try:
-        terms = terms_of(request)
+        terms = request.terms or terms_of(request)
         number, query = _parsed(request, terms, handler.router(route.node))
         partition = route.node.partitions[number]
     except BaseException:  # noqa: BLE001 - the application finds the same fault, and reports it

@@ -174,6 +174,8 @@ class DirectRequest(msgspec.Struct):
     """True once a leader has not taken it unparsed."""
     respond_with_frame: Callable[[bytes], None] | None = None
     """Sends a frame instead of a response, if the request came as one."""
+    terms: "DirectTerms | None" = None
+    """Those of the request that a frame repeats, if they can't change."""
 
     def scope(self) -> Scope:
         """Return a new ASGI scope for the request, whose body has arrived."""

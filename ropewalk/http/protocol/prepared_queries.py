@@ -9,7 +9,17 @@ from typing import Final
 
 from ropewalk.http.frames import ARGUMENT_BYTES_MAX, EMPTY_LINE, FRAMES, HANDLE_BYTES, QUERY_HEAD
 from ropewalk.http.problems import bad_request
-from ropewalk.http.protocol.direct_requests import DirectRequest, DirectRoute, QueryHandler, Responder
+from ropewalk.http.protocol.direct_queries import is_plain
+from ropewalk.http.protocol.direct_requests import (
+    DirectRequest,
+    DirectRoute,
+    DirectTerms,
+    QueryHandler,
+    Responder,
+    terms_of,
+)
+
+_NOT_REPEATED: Final = b"connection", b"content-length"
 
 _ROOM_BYTES: Final = 65_536
 _HEADER_BYTES: Final = 128
@@ -17,24 +27,25 @@ _HEADER_BYTES: Final = 128
 
 
 class PreparedQueries:
-    """The routes and headers of a connection's requests, by their handles. Once it is full, others stay requests."""
+    """A connection's plain queries by their handles, without arguments. Once it is full, others get no handle."""
 
     def __init__(self) -> None:
-        self._requests: dict[bytes, tuple[DirectRoute, dict[bytes, bytes]]] = {}
+        self._requests: dict[bytes, tuple[DirectRoute, dict[bytes, bytes], DirectTerms | None]] = {}
         self._room_bytes = _ROOM_BYTES
 
     def offer(self, request: DirectRequest) -> bytes:
         """Return the header line with a new handle for a request, or nothing if frames can't repeat it."""
         route = request.route
-        if route.method != "POST" or request.query_string or not isinstance(route.handler, QueryHandler):
+        if route.method != "POST" or not (isinstance(route.handler, QueryHandler) and is_plain(request)):
             return b""
-        headers = {name: value for name, value in request.headers.items() if name != b"connection"}
+        headers = {name: value for name, value in request.headers.items() if name not in _NOT_REPEATED}
         size = sum(len(name) + len(value) + _HEADER_BYTES for name, value in headers.items())
         if size > self._room_bytes:
             return b""
         self._room_bytes -= size
         handle = secrets.token_hex(HANDLE_BYTES // 2).encode()
-        self._requests[handle] = route, headers
+        # A credential may end at any time.
+        self._requests[handle] = route, headers, terms_of(request) if route.admits is None else None
         return b"%b: %b\r\n" % (FRAMES, handle)
 
     def request_in(self, frame: bytes, responder: Responder) -> DirectRequest | None:
@@ -47,5 +58,5 @@ class PreparedQueries:
             raise bad_request("This is neither an HTTP request, nor one frame with a handle of this connection.")
         if len(arguments) < length:
             return None
-        route, headers = prepared
-        return DirectRequest(route, responder, {**headers, b"content-length": b"%d" % length}, arguments)
+        route, headers, terms = prepared
+        return DirectRequest(route, responder, headers, arguments, terms=terms)

@@ -187,7 +187,7 @@ class HttpSender:
         try:
             response = await connection.ask(request, timeout_s=until_s - asyncio.get_running_loop().time())
             if response is None or not response.status:
-                return response and Answer(0, response.why)
+                return None if response is None else Answer(0, response.why)
             return Answer(response.status, retry_after=response.header(b"retry-after"))
         finally:
             self._put_back(target, connection)

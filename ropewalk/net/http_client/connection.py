@@ -18,9 +18,10 @@ import ssl
 import sys
 import time
 from contextlib import ExitStack, suppress
-from typing import Final, NamedTuple, Protocol, Self
+from typing import Final, Protocol, Self
 
 import httptools
+import msgspec
 
 _READ_BYTES: Final = 65_536
 
@@ -30,7 +31,7 @@ _FINAL_STATUS: Final = 200
 _SAYS_ITS_LENGTH: Final = frozenset({b"content-length", b"transfer-encoding"})
 
 
-class Response(NamedTuple):
+class Response(msgspec.Struct, frozen=True):
     """An HTTP response. `status` is 0 if none arrived; `why` explains that, or an incomplete body.
 
     Header names are in lower case.

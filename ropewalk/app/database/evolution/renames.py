@@ -31,7 +31,9 @@ class Renames:
 
     def applied(self, json: bytes, *, backwards: bool = False) -> bytes:
         """Return JSON with the fields' new names. Invalid JSON is left for validation to refuse."""
+        return self._renamed(json, backwards=backwards) if self.by_node else json
 
+    def _renamed(self, json: bytes, *, backwards: bool) -> bytes:
         def rename(data: Any, node: LayoutNode) -> Any:
             if type(data) is not dict or (names := self.by_node.get(id(node))) is None:
                 return data
@@ -39,7 +41,7 @@ class Renames:
             return {name if names.get(name) in data else names.get(name, name): each for name, each in data.items()}
 
         olds = (old for names in self.by_node.values() for old in names)
-        if self.by_node and (backwards or b"\\u" in json or any(b'"%b"' % old.encode() in json for old in olds)):
+        if backwards or b"\\u" in json or any(b'"%b"' % old.encode() in json for old in olds):
             with suppress(*INVALID):
                 return rewritten(json, self._layout, rename) + MARK * json.endswith(MARK)
         return json

@@ -46,9 +46,9 @@ class FirstAttempts:
     def __init__(self, batcher: CallBatcher, targets: Mapping[str, HttpTarget]) -> None:
         self._batcher = batcher
         self._targets = targets
-        self._repeated = RepeatedReads(batcher)
         self._in_progress: set[int] = set()
         """The ids of calls on either path, except long polls."""
+        self.repeated = RepeatedReads(batcher, self._in_progress, _CALLS_MAX)
 
     def ask_sync(self, work: RemoteCall) -> Answer:
         """Send a call, and block until it is answered."""
@@ -71,16 +71,13 @@ class FirstAttempts:
             self._end(work)
 
     def _attempt_sync(self, work: RemoteCall) -> Answer | None:
-        if work.is_plain_read and len(self._in_progress) <= _CALLS_MAX:
-            if answer := self._repeated.ask(work):
-                return answer
-            if work.attempt is not None:
-                return self._finish(work, work.attempt)
+        if work.attempt is not None:
+            return self._finish(work, work.attempt)
         if (attempt := self._begin(work)) is None:
             return None
         attempt.connection.wait_sync(wait_s := _wait_s(work))
         if (answer := self._finish(work, attempt)) and work.is_plain_read:
-            self._repeated.note_success(work, attempt, wait_s)
+            self.repeated.note_success(work, attempt, wait_s)
         return answer
 
     async def _attempt(self, work: RemoteCall) -> Answer | None:

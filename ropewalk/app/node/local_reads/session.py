@@ -128,6 +128,7 @@ class Session:
         with self._lock:
             try:
                 self._store.catch_up()
+                self._machine.time_ns = self._store.time_ns
                 reply = self._run(encode_query(call, caller))
             except ChangesLost, RopewalkError:
                 # It may be long, or fail only here. The next permit has it again.
@@ -146,20 +147,19 @@ class Session:
         meter.time(monotonic() - began_s)
         return reply, token
 
-    def _run(self, query: bytes) -> bytes:
+    def _run(self, query: bytes, *, is_repeat: bool = False) -> bytes:
+        queries = self._machine.queries
+        queries.next_pacer = Probe(monotonic)
         try:
-            return self._run_once(query)
+            # As on the node, it sees none of its caller's context variables, and sets none.
+            return self._context.copy().run(queries.read_at, None, query)
         except Failed as error:
+            if is_repeat:
+                raise
             cause = error.__cause__ or error
         # A query fails again on the same state. Otherwise a signal handler has raised that, as for a time limit.
-        self._run_once(query)
+        self._run(query, is_repeat=True)
         raise cause
-
-    def _run_once(self, query: bytes) -> bytes:
-        queries, self._machine.time_ns = self._machine.queries, self._store.time_ns
-        queries.next_pacer = Probe(monotonic)
-        # As on the node, it sees none of its caller's context variables, and sets none.
-        return self._context.copy().run(queries.read_at, None, query)
 
     def _is_open(self) -> bool:
         try:
