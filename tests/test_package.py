@@ -50,7 +50,9 @@ def test_the_wheel_serves_its_own_copy_of_swagger_ui_with_the_licence(built: Pat
 
 
 def test_an_older_python_is_told_which_one_it_needs(tmp_path):
-    program = "import platform, hatchling.cli; platform.python_version = lambda: '3.11.7'; hatchling.cli.hatchling()"
+    program = (
+        "import sys, hatchling.cli, hatchling.builders.wheel; sys.version_info = 3, 11, 7; hatchling.cli.hatchling()"
+    )
     command = [sys.executable, "-c", program, "build", "-t", "wheel", "-d", tmp_path]
     ran = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert ran.returncode == 1
