@@ -15,6 +15,7 @@ from ropewalk.errors import Rejected, RopewalkError
 from ropewalk.host.ports import claim_ports
 from ropewalk.http.clients import frame_sender, plain_client, transport
 from ropewalk.http.frames import ANSWER_HEAD, ARGUMENT_BYTES_MAX, EMPTY_LINE, MARK, QUERY_HEAD
+from ropewalk.http.problems import bad_request
 from ropewalk.http.protocol.connections import ConnectionBounds
 from ropewalk.http.protocol.direct_commands import DirectCommands
 from ropewalk.http.server import serving_application
@@ -279,9 +280,14 @@ async def test_a_server_that_shuts_down_still_answers_a_frame(edge, frames, monk
         assert edge.app.runs == {"ada": 1}
 
 
-async def test_a_proxy_that_refuses_frames_and_keeps_its_connections_gets_three(edge, frames, monkeypatch):
+@pytest.mark.parametrize("is_ropewalks", [False, True])
+async def test_a_proxy_that_refuses_frames_gets_three(edge, frames, monkeypatch, is_ropewalks):
     def refuse(_, request):
-        request.responder.respond(400, b"content-length: 3\r\n\r\nBad")
+        if is_ropewalks:
+            request.responder.cycle.response_complete = True
+            request.responder.refuse(bad_request("This is not an HTTP request."))
+        else:
+            request.responder.respond(400, b"content-length: 3\r\n\r\nBad")
 
     monkeypatch.setattr(DirectCommands, "add_frame", refuse)
     with client_of(edge.url) as app:

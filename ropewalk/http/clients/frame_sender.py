@@ -5,6 +5,7 @@ Promise:    a frame's answer has the form of an HTTP response. A proxy's refusal
 Checked by: tests/http/test_frames.py
 """
 
+from http import HTTPStatus
 from typing import Final, cast
 
 import msgspec
@@ -106,7 +107,9 @@ class _AnswerParser(msgspec.Struct):
     def response(self) -> Response:
         response = self.framed or cast(ResponseParser, self.http).response()
         if not self.sender.reaches_node:
-            if not (response.header(_TOKEN) or _OWN_PROBLEM in response.body):
+            # A proxy may run on Ropewalk's own server, which refuses what it can't parse with a problem too.
+            is_unparsed = response.status == HTTPStatus.BAD_REQUEST and not self.keeps_connection
+            if is_unparsed or not (response.header(_TOKEN) or _OWN_PROBLEM in response.body):
                 self.keeps_connection = False
                 return _REFUSED
             self.sender.reaches_node, self.trials.left = True, _TRIALS_MAX
