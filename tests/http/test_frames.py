@@ -13,6 +13,7 @@ from ropewalk.app.callables.registry import APP_CODE
 from ropewalk.app.node.client import first_attempts
 from ropewalk.errors import Rejected, RopewalkError
 from ropewalk.host.ports import claim_ports
+from ropewalk.http import application
 from ropewalk.http.clients import frame_sender, plain_client, transport
 from ropewalk.http.frames import ANSWER_HEAD, ARGUMENT_BYTES_MAX, EMPTY_LINE, MARK, QUERY_HEAD
 from ropewalk.http.problems import bad_request
@@ -74,6 +75,9 @@ def frames(monkeypatch):
     monkeypatch.setattr(transport, "_SILENT_S", 600)
     monkeypatch.setattr(plain_client, "_KEEP_ALIVE_S", 600)
     monkeypatch.setattr("ropewalk.http.protocol.direct_queries.SLOW_NS", 10**12)
+    # Another test may have turned tracing on, and traced requests get no frames.
+    monkeypatch.setattr(application, "traces_all", lambda: False)
+    monkeypatch.setattr(application, "is_tracing", lambda: False)
     return counts
 
 
