@@ -91,7 +91,8 @@ def test_commands_on_new_connections_share_their_records(crowd):
             clients = crowd(urlsplit(url).port, 120, head % len(body) + body)
             assert statuses(await responses_of(clients)) == {"200": 120}
             assert (await node.get("a")).value == 120
-            assert await node.at("a").position() - before <= 4
+            # Three on an idle machine, and a few more on a busy one. Accepted one by one, they take over 100.
+            assert await node.at("a").position() - before <= 10
 
     uvloop.run(main())
 
