@@ -175,7 +175,7 @@ class DirectRequest(msgspec.Struct):
     respond_with_frame: Callable[[bytes], None] | None = None
     """Sends a frame instead of a response, if the request came as one."""
     terms: "DirectTerms | None" = None
-    """Those of the request that a frame repeats, if they can't change."""
+    """The cached terms of a frame. None under access control, where each request needs a new check."""
 
     def scope(self) -> Scope:
         """Return a new ASGI scope for the request, whose body has arrived."""
