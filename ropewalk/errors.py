@@ -80,11 +80,9 @@ class InvalidResult(TypeError, ValueError):
         self.mistake = mistake
 
 
+# An `AssertionError` because Hypothesis shrinks those and does not shrink `BaseException`.
 class Bug(AssertionError):
-    """An invariant is violated, which is a bug in this process. The partition stops.
-
-    An `AssertionError` because Hypothesis shrinks those and does not shrink `BaseException`.
-    """
+    """An invariant is violated, which is a bug in this process. The partition stops."""
 
 
 def sentence(text: object) -> str:

@@ -230,7 +230,6 @@ class AppDefinitions(ABC):
                   deferrable.
                 - The source may be partitioned. The link refuses views, unlogged tables, tables that others inherit
                   from, and virtual generated columns.
-                - A followed table can't have `expires`, or be on either side of a reference.
                 - You can't add the option to a table that has rows. Give the followed table another `name`, and drop
                   the old one.
                 - Removing the option moves the table to the app.
@@ -943,7 +942,7 @@ class AppDefinitions(ABC):
                   repeat the events on purpose, pass `after={"sales/0": 0}`.
             strict: Makes an event a dead letter if its class or declared type lacks a field that has a default in the
                 handler's type. That finds a misspelt field.
-                Default: `False`, so that happens only for a field that the source has renamed or dropped.
+                Default: `False`, so a missing field gets its default, unless the source has renamed or dropped it.
                 Example: `@app.subscribe("sales", "sold", strict=True)`
                 - It also refuses a backlog from before a field existed. List such a field in `accept_dropped`.
             accept_dropped: Lists the fields with defaults that an event may lack without becoming a dead letter.
@@ -951,12 +950,13 @@ class AppDefinitions(ABC):
                 topic.
                 Example: `@app.subscribe("sales", "sold", accept_dropped=["tip", "lines[].note"])`
                 - A dot leads into a nested class, `[]` into the items of a list, and `{}` into the values of a dict.
-            accept_converted: Lists the numbers of a remote source's migrations whose `convert` this handler expects.
-                Default: none, so an event that the source has changed with a new `convert` becomes a dead letter.
+            accept_converted: Lists the numbers of a remote source's migrations for which you have adapted this
+                handler. If its migration 3 converts euros to cents, let the handler expect cents, and list 3.
+                Default: none, so events become dead letters once the source converts a field of the handler.
                 Example: `@app.subscribe("sales", "sold", at=SALES_URL, accept_converted=[3])`
-                - If the handler takes the parameter `migration`, it can tell old values from new ones, as in
-                  `if migration >= 3:`. You can then deploy it before the source. Without that parameter, events from
-                  before the migration are refused.
+                - Events from before migration 3 still have euros, so they become dead letters. To handle both, give
+                  the handler the parameter `migration`, and convert the amount `if migration < 3`. You can then
+                  deploy it before the source.
             name: Sets the name under which the handler's waiting calls and dead letters are stored. See
                 `App.command`.
         """

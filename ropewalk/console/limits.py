@@ -46,8 +46,8 @@ QUERY_CHARS_MAX: Final = 2_048
 FORM_BYTES_MAX: Final = 16_384
 """Maximum size of a submitted form, in bytes."""
 
-REPAIR_FORM_BYTES_MAX: Final = 2 * 1_048_576
-"""Maximum size of the form that edits a row, in bytes. Percent-encoding can triple the largest row."""
+REPAIR_FORM_BYTES_MAX: Final = 2 * 1_048_576  # Percent-encoding can triple the largest row.
+"""Maximum size of the form that edits a row, in bytes."""
 
 SILENT_S: Final = 2.0
 """How long a node may be unresponsive before the console reports it."""
@@ -58,8 +58,8 @@ GONE_S: Final = 3_600
 EVENTS_LOOKED_MAX: Final = 8_192
 """Maximum number of events scanned for one page, which takes a few milliseconds."""
 
-RUNS_LOOKED_MAX: Final = 10_000
-"""Maximum number of a partition's runs scanned for one page of a workflow's runs. No index has their workflows."""
+RUNS_LOOKED_MAX: Final = 10_000  # No index has their workflows.
+"""Maximum number of a partition's runs scanned for one page of a workflow's runs."""
 
 FAILED_RUNS_LOOKED_MAX: Final = 100_000
 """The same for stuck or retrying runs, which are also counted. It takes a few seconds."""

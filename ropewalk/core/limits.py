@@ -9,17 +9,17 @@ from typing import Final
 
 from ropewalk.errors import invariant
 
-COMMAND_BYTES_MAX: Final = 1_048_576 + 4_096
-"""Maximum size of one command. The largest common one is 8,190 transfers of 128 bytes."""
+COMMAND_BYTES_MAX: Final = 1_048_576 + 4_096  # The largest common one is 8,190 transfers of 128 bytes.
+"""Maximum size of one command."""
 
-COMMAND_NESTING_MAX: Final = 900
-"""Levels of lists, maps and structs in a service's command. Python's own recursion ends at 1,000."""
+COMMAND_NESTING_MAX: Final = 900  # Python's own recursion ends at 1,000.
+"""Levels of lists, maps and structs in a service's command."""
 
-VALUE_NESTING_MAX: Final = 10_000
-"""Levels in a service's value or timer. With a stack of 8 MB, msgspec decodes about 18,000."""
+VALUE_NESTING_MAX: Final = 10_000  # With a stack of 8 MB, msgspec decodes about 18,000.
+"""Levels in a service's value or timer."""
 
-BATCH_BYTES_MAX: Final = 2 * COMMAND_BYTES_MAX
-"""Maximum total size of the commands in one record. Disks reach their full rate at about 1 MiB."""
+BATCH_BYTES_MAX: Final = 2 * COMMAND_BYTES_MAX  # Disks reach their full rate at about 1 MiB.
+"""Maximum total size of the commands in one record."""
 
 BATCH_REQUESTS_MAX: Final = 8_192
 """Maximum number of requests in one record, so that it is applied within a few milliseconds."""
@@ -164,11 +164,8 @@ A single event may be larger.
 KEYS_PAGE_DEFAULT: Final = 1_000
 """Default number of keys in one page of a list."""
 
-KEYS_PAGE_MAX: Final = 10_000
-"""Maximum number of keys in one page of a list.
-
-Each page of an in-memory state scans all keys, so larger pages are more efficient.
-"""
+KEYS_PAGE_MAX: Final = 10_000  # Each page of an in-memory state scans all keys, so larger pages are more efficient.
+"""Maximum number of keys in one page of a list."""
 
 PARTITIONS_MAX: Final = 1_024
 """Maximum number of partitions of one service."""

@@ -7,11 +7,8 @@ from typing import Final
 
 from ropewalk.errors import invariant
 
-HEAD_BYTES_MAX: Final = 32_768
-"""Maximum size of the request line and headers; larger ones get status 431.
-
-Browsers and proxies send a few kilobytes.
-"""
+HEAD_BYTES_MAX: Final = 32_768  # Browsers and proxies send a few kilobytes.
+"""Maximum size of the request line and headers; larger ones get status 431."""
 
 PIECE_BYTES: Final = 4_096
 """Bytes of a connection that are parsed at a time, except within a body.

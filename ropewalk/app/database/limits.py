@@ -8,14 +8,14 @@ from ropewalk.errors import invariant
 ROW_BYTES_MAX: Final = 512 * 1_024
 """Size of one row as JSON. Each change writes the whole row to the log. Larger content belongs in a blob store."""
 
-NESTING_MAX: Final = 64
-"""Levels of lists, dicts and rows in a row or an argument. Pydantic reads 200, and a reply adds some of its own."""
+NESTING_MAX: Final = 64  # Pydantic reads 200, and a reply adds some of its own.
+"""Levels of lists, dicts and rows in a row or an argument."""
 
-DECIMAL_EXPONENT_MAX: Final = 1_000
-"""Size of a Decimal's exponent, positive or negative. Converting 1e100000 to an integer would stall all calls."""
+DECIMAL_EXPONENT_MAX: Final = 1_000  # Converting 1e100000 to an integer would stall all calls.
+"""Size of a Decimal's exponent, positive or negative."""
 
-KEY_BYTES_MAX: Final = 2_048
-"""Size of a row's encoded key, and of its values in one index. Every snapshot has each file's first and last key."""
+KEY_BYTES_MAX: Final = 2_048  # Every snapshot has each file's first and last key.
+"""Size of a row's encoded key, and of its values in one index."""
 
 ELEMENT_ENTRIES_BYTES_MAX: Final = 256 * 1_024
 """Size of one row's entries in an index with `each`. An entry has its values, and the row's key twice."""
@@ -29,26 +29,26 @@ RANKED_ENTRIES_BYTES_MAX: Final = 384 * 1_024
 STEMMED_WORDS_MAX: Final = 15_000
 """Distinct words of a row in an index with `language`. More are refused before their stems are computed."""
 
-WORD_WEIGHT_MAX: Final = 100
-"""Weight of a field in an index with `words`. Entries hold weighted counts as 32-bit integers."""
+WORD_WEIGHT_MAX: Final = 100  # Entries hold weighted counts as 32-bit integers.
+"""Weight of a field in an index with `words`."""
 
 WORD_CHARS_MAX: Final = 64
 """Characters of a word that an index stores and a search compares, so that encoded data in a text fits a key."""
 
-SEARCH_WORDS_MAX: Final = 256
-"""Distinct words in one search. Each is a range of the index."""
+SEARCH_WORDS_MAX: Final = 256  # Each is a range of the index.
+"""Distinct words in one search."""
 
-SEARCH_CHARS_MAX: Final = 4_096
-"""Length of a search's text. Nothing else runs while it is split, and one character may fold into 18."""
+SEARCH_CHARS_MAX: Final = 4_096  # Nothing else runs while it is split, and one character may fold into 18.
+"""Length of a search's text."""
 
-VECTOR_SIZE_MAX: Final = 4_096
-"""Numbers in a vector of an index. Its entry has a byte for each, and a search reads all entries."""
+VECTOR_SIZE_MAX: Final = 4_096  # Its entry has a byte for each, and a search reads all entries.
+"""Numbers in a vector of an index."""
 
 HITS_MAX: Final = 1_000
 """Rows that `ranked` or `nearest` returns. A search keeps them in memory, and has no pages."""
 
-TOTALS_FIELDS_MAX: Final = 64
-"""Fields in the `totals` of one index. Each of its entries has their amounts. Stored totals depend on this number."""
+TOTALS_FIELDS_MAX: Final = 64  # Each of its entries has their amounts. Stored totals depend on this number.
+"""Fields in the `totals` of one index."""
 
 AMOUNT_DIGITS_MAX: Final = 200
 """Digits before the point of an amount in an index's `totals`, and also after it. A sum may have more."""
@@ -56,14 +56,14 @@ AMOUNT_DIGITS_MAX: Final = 200
 RESULT_BYTES_MAX: Final = 1_048_576
 """Total size of one command's reply, changed rows, index entries, timers and events: one record holds them."""
 
-STAMPS_BYTES_MAX: Final = 15 * 1_048_576
-"""Further room for the stamps and keys beside one command's work. Four such commands fill an outbox."""
+STAMPS_BYTES_MAX: Final = 15 * 1_048_576  # Four such commands fill an outbox.
+"""Further room for the stamps and keys beside one command's work."""
 
 HISTORY_BYTES_MAX: Final = 1_048_576
 """Size of the versions that one command adds to histories: each row's earlier value, and about 150 bytes."""
 
-HISTORY_DAYS_MAX: Final = 36_500
-"""Longest period of a table's `history`. Times of expiry are 64-bit nanoseconds."""
+HISTORY_DAYS_MAX: Final = 36_500  # Times of expiry are 64-bit nanoseconds.
+"""Longest period of a table's `history`."""
 
 HISTORY_REMOVAL_BYTES: Final = 32_768
 """Size of the keys of versions that one record expires or purges, beyond what it adds: some milliseconds."""
@@ -164,8 +164,8 @@ CRASHES_MAX: Final = 3
 REMOTE_READS_MAX: Final = 50_000
 """Rows that one command reads by key from other partitions, and also its lookups or pages there. Each is locked."""
 
-REMOTE_BYTES_MAX: Final = 32 * 1_048_576
-"""Size of the rows that one command reads from other partitions. They pass through both logs."""
+REMOTE_BYTES_MAX: Final = 32 * 1_048_576  # They pass through both logs.
+"""Size of the rows that one command reads from other partitions."""
 
 REMOTE_WRITE_BYTES_MAX: Final = 4 * 1_048_576
 """Size of one command's writes to other partitions, with their locks. A replicated row counts once for each."""
@@ -206,8 +206,8 @@ REPORTS_MAX: Final = 128
 SQL_TIMEOUT_S: Final = 60.0
 """Running time of a SQL statement whose query has no time limit. Other statements of its node wait for it."""
 
-SQL_STATEMENT_CHARS_MAX: Final = 100_000
-"""Length of a SQL statement. Its syntax tree and its plan are checked in Python."""
+SQL_STATEMENT_CHARS_MAX: Final = 100_000  # Its syntax tree and its plan are checked in Python.
+"""Length of a SQL statement."""
 
 SQL_RESULT_BYTES_MAX: Final = 32 * 1_048_576
 """Size of the result of `app.sql` on its way to the node. As Python's objects it takes about ten times as much."""
@@ -233,8 +233,8 @@ LIVE_KEEP_ALIVE_S: Final = 10.0
 LIVE_ROUTER_STREAM_S: Final = 60.0
 """Lifetime of a stream through `app.router`. Its client then reconnects, and so passes the dependencies again."""
 
-LIVE_ARGUMENTS_BYTES_MAX: Final = 16_384
-"""Size of a connected app's arguments to `watch`, encoded for a URL. It is half of a request's head."""
+LIVE_ARGUMENTS_BYTES_MAX: Final = 16_384  # It is half of a request's head.
+"""Size of a connected app's arguments to `watch`, encoded for a URL."""
 
 READ_SET_MAX: Final = 2_048
 """Keys and ranges that a live query remembers. Beyond it, they are widened to one range for each table and index."""

@@ -30,7 +30,7 @@ WORKER_BODY_BYTES: Final = 2 * BATCH_BYTES_MAX
 """Room in a worker's request for an undo's arguments and its step's result, in Base64."""
 
 JOB_DATA_BYTES_MAX: Final = 131_072
-"""Maximum size of a job's arguments or result up to release 0.7.0. It applies to the runs that began then."""
+"""Maximum size of a job's arguments or result in a run that began before `VALUE_BYTES_MAX` applied."""
 
 RECEIPTS_BYTES_MAX: Final = 262_144
 """Total size of the replies to one job's or step's keyed commands that are kept for its later attempts."""
@@ -41,8 +41,8 @@ STREAM_ITEM_BYTES_MAX: Final = 262_144
 STREAM_ITEMS_AT_ONCE_MAX: Final = 1_000
 """Maximum number of items in one write to a stream. A page ends at this number."""
 
-STREAM_ITEMS_MAX: Final = 250_000
-"""Maximum number of items in the stream of one run. One record deletes them all."""
+STREAM_ITEMS_MAX: Final = 250_000  # One record deletes them all.
+"""Maximum number of items in the stream of one run."""
 
 STREAM_BYTES_MAX: Final = 16 * 1_048_576
 """Total size of the items in the stream of one run."""
@@ -56,14 +56,14 @@ QUEUE_NAME_CHARS_MAX: Final = 160
 QUEUES_MAX: Final = 2_000
 """Maximum number of queues, and of schedules, of one service. They are kept in memory."""
 
-QUEUE_PARTITIONS_MAX: Final = 64
-"""Maximum number of partitions for a service's queues. A job's number has six bits for its partition."""
+QUEUE_PARTITIONS_MAX: Final = 64  # A job's number has six bits for its partition.
+"""Maximum number of partitions for a service's queues."""
 
 SHARDS_FROM_A_SECOND: Final = 1_000
 """Default rate of commands' jobs from which an app's processes each get a shard of the queue."""
 
-TRIES_MAX: Final = 100
-"""Maximum `tries` of a job. The error of each is stored with it."""
+TRIES_MAX: Final = 100  # The error of each is stored with it.
+"""Maximum `tries` of a job."""
 
 LOSSES_SUSPECT: Final = 2
 """Consecutive lost attempts after which a job may be what kills its workers. A worker runs one such job at a time."""

@@ -22,11 +22,8 @@ VALUE_BYTES_MAX: Final = 65_536
 Store larger data elsewhere, and its address here.
 """
 
-KEYS_MAX: Final = 250_000
-"""Maximum total of sessions, claims, counters and configuration keys in one partition.
-
-At this size a snapshot takes a quarter of a second.
-"""
+KEYS_MAX: Final = 250_000  # At this size a snapshot takes a quarter of a second.
+"""Maximum total of sessions, claims, counters and configuration keys in one partition."""
 
 QUEUE_MAX: Final = 10_000
 """Maximum number of sessions waiting for one lock, semaphore or election."""
@@ -40,8 +37,8 @@ PERMITS_MAX: Final = 1_000_000
 WORDS_CHARS_MAX: Final = 512
 """Maximum length of `who` and of `why` when a semaphore's limit is changed: a sentence each."""
 
-TTL_MIN_MS: Final = 100
-"""Minimum time to live of a session. With less, a single disk stall would expire it."""
+TTL_MIN_MS: Final = 100  # With less, a single disk stall would expire it.
+"""Minimum time to live of a session."""
 
 TTL_MAX_MS: Final = 86_400_000
 """Maximum time to live of a session: a day. To hold a claim for longer, keep the session alive."""

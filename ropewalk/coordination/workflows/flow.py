@@ -240,8 +240,6 @@ class Flow:
                 Example: `await flow.do(print_label, order, tries=3)`
                 - `tries` and `pause_s` don't apply to the attempts of a job, an internal command or a child workflow.
                   A job has its own. If you set them only for an internal command, the run gets stuck.
-                - A step uses up all its tries at once if it doesn't catch the refusal of a call, or if its result
-                  can't be recorded.
             pause_s: Sets the pause after the first failed attempt of the step or its undo, in seconds. The pause then
                 doubles up to a minute, or up to ten minutes if the step tries for eight hours. During a long pause,
                 the run occupies no worker.

@@ -32,17 +32,17 @@ A run at the limit can't be paused or retried.
 EARLY_MAX: Final = 100
 """Maximum number of answers that a run can receive before it waits for them."""
 
-CARRIED_MAX: Final = 1_000
-"""Maximum number of such answers, with those that earlier runs have left unread. One write deletes them all."""
+CARRIED_MAX: Final = 1_000  # One write deletes them all.
+"""Maximum number of such answers, with those that earlier runs have left unread."""
 
 CARRIED_REPORTED: Final = 100
 """Number of those from earlier runs at which a notice is shown. Most have missed their wait, and never leave."""
 
-SIGNALS_MAX: Final = 1_000
-"""Maximum number of unread signals of one run whose names are in `queued=`. A replay may hold them in memory."""
+SIGNALS_MAX: Final = 1_000  # A replay may hold them in memory.
+"""Maximum number of unread signals of one run whose names are in `queued=`."""
 
-QUEUED_NAMES_MAX: Final = 32
-"""Maximum number of names in a workflow's `queued=`. Each write of a run has them."""
+QUEUED_NAMES_MAX: Final = 32  # Each write of a run has them.
+"""Maximum number of names in a workflow's `queued=`."""
 
 QUEUED_NAME_CHARS_MAX: Final = 64
 """Maximum length of such a name."""
@@ -57,19 +57,19 @@ DISCARDS_MAX: Final = 100
 """Maximum number of incidents that one request to discard them can name. It may also ask for all of a run's."""
 
 INCIDENTS_KEPT_S: Final = 7 * 86_400
-"""How long releases up to 0.9.0 kept an incident: a week."""
+"""How long an incident is kept in the replay of old logs. New ones stay until they are discarded."""
 
 INCIDENTS_REPORTED_S: Final = 3_600
 """How long after an incident the log counts the next one together with it: an hour."""
 
 DATA_BYTES_MAX: Final = 65_536
-"""Maximum size of an input, result or answer up to release 0.7.0. It applies to the runs that began then."""
+"""Maximum size of an input, result or answer in a run that began before `VALUE_BYTES_MAX` applied."""
 
 LARGE_VALUES_BYTES_MAX: Final = 128 * 1_048_576
 """Total size of one run's values of over 128 KiB, from which it begins no step. Each replay holds them in memory."""
 
-WAITING_ANSWERS_BYTES_MAX: Final = 10_000_000
-"""Maximum size of the answers that wait for one run's start. Each of them writes them all."""
+WAITING_ANSWERS_BYTES_MAX: Final = 10_000_000  # Each of them writes them all.
+"""Maximum size of the answers that wait for one run's start."""
 
 WORKFLOWS_KEPT_S: Final = 86_400
 """Default retention of an ended run: one day. Until then its id can't start another run."""

@@ -59,11 +59,8 @@ DEAD_MAX: Final = 1_000
 At the limit, the endpoint gets no new events until some are retried or dropped.
 """
 
-MESSAGE_BYTES_MAX: Final = 131_072
-"""Maximum size of a failed message that is stored in one step. A larger one is stored in parts.
-
-Standard Webhooks advises staying below 20 kB.
-"""
+MESSAGE_BYTES_MAX: Final = 131_072  # Standard Webhooks advises staying below 20 kB.
+"""Maximum size of a failed message that is stored in one step. A larger one is stored in parts."""
 
 UPLOAD_KEPT_S: Final = 3_600
 """How long the parts of a large message are kept if its sender crashed while it stored them."""
@@ -89,11 +86,8 @@ After a crash they are sent again, with those acknowledged since the last record
 LABEL_CHARACTERS_MAX: Final = 200
 """Maximum stored length of a failed delivery's reason, event kind and subject: enough for a list."""
 
-RECORD_BYTES_MAX: Final = 786_432
-"""Maximum total size of the failed messages in one log record, which holds up to `WAITING_MAX`.
-
-The rest go into another record.
-"""
+RECORD_BYTES_MAX: Final = 786_432  # The rest go into another record.
+"""Maximum total size of the failed messages in one log record, which holds up to `WAITING_MAX`."""
 
 
 RECORD_EVERY_S: Final = 0.1

@@ -90,8 +90,6 @@ invariant(
     "a member can introduce itself while it compares what it knows",
 )
 
+# The bound rises with time, so a member can refute every rumour that others accept.
 INCARNATION_AHEAD_MAX: Final = 2**42
-"""How far a rumour's incarnation may be ahead of the clock in milliseconds: 139 years, more than any wrong clock.
-
-The bound rises with time, so a member can refute every rumour that others accept.
-"""
+"""How far a rumour's incarnation may be ahead of the clock in milliseconds: 139 years, more than any wrong clock."""

@@ -136,7 +136,7 @@ With more, the server would be too busy refusing to admit anybody in time.
 """
 
 BACKLOG_WAIT_MAX_S: Final = 5.0
-"""The longest wait for room, in any crowd. Many clients give up after ten seconds."""
+"""The longest that a call waits for room in a full partition. Many clients give up after ten seconds."""
 
 ADMISSION_FLOOR: Final = 320
 """Minimum admission limit, in requests: a few hundred single-request connections are never refused."""

@@ -77,11 +77,8 @@ STATES_HELD_MAX: Final = 3
 STATE_HELD_S: Final = 60.0
 """How long an outgoing state transfer stays in memory if the peer requests no further part."""
 
-REVOKED_BYTES_MAX: Final = 262_144
-"""Maximum size of a revocation list, which is sent along with other messages.
-
-Each certificate takes about 40 bytes.
-"""
+REVOKED_BYTES_MAX: Final = 262_144  # Each certificate takes about 40 bytes.
+"""Maximum size of a revocation list, which is sent along with other messages."""
 
 KEPT_S: Final = 366 * 86_400.0
 """Default time for which a site retains changes for disconnected sites."""

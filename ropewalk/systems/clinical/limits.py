@@ -22,8 +22,8 @@ PAGE_MAX: Final = 1_000
 INCLUDED_MAX: Final = 5_000
 """The maximum number of resources that `_include` and `_revinclude` may add to a page."""
 
-CHAIN_MATCHES_MAX: Final = 10_000
-"""The maximum number of resources that a chained parameter or a `_has` may match. They are all held in memory."""
+CHAIN_MATCHES_MAX: Final = 10_000  # They are all held in memory.
+"""The maximum number of resources that a chained parameter or a `_has` may match."""
 
 SEARCH_REVIEWS_MAX: Final = 100
 """The most withheld patients that one search lists for review. Each costs an audit event, so the rest are counted."""
@@ -31,14 +31,14 @@ SEARCH_REVIEWS_MAX: Final = 100
 BUNDLE_BYTES_MAX: Final = 16 * 2**20
 """The maximum size of a bundle. A batch may be larger than one change, since its requests are handled one by one."""
 
-EXPORT_FILE_RESOURCES_MAX: Final = 100_000
-"""The most resources in one file of a bulk export. A download that fails repeats no more than that."""
+EXPORT_FILE_RESOURCES_MAX: Final = 100_000  # A download that fails repeats no more than that.
+"""The most resources in one file of a bulk export."""
 
-EXPORTS_RUNNING_MAX: Final = 4
-"""The most bulk exports that a site prepares at once. Each scans the records, in turn with the site's requests."""
+EXPORTS_RUNNING_MAX: Final = 4  # Each scans the records, in turn with the site's requests.
+"""The most bulk exports that a site prepares at once."""
 
-EXPORTS_KEPT_MAX: Final = 64
-"""The most bulk exports that a site keeps until they expire. Each may hold 2 MB, and the members of its group."""
+EXPORTS_KEPT_MAX: Final = 64  # Each may hold 2 MB, and the members of its group.
+"""The most bulk exports that a site keeps until they expire."""
 
 PATIENT_EXPORTS_KEPT_MAX: Final = 256
 """The most exports that a site also keeps for callers who are limited to a patient. A further one ends the oldest."""
@@ -55,14 +55,14 @@ UPLOAD_S_MAX: Final = 43_200
 UNUSED_CHUNK_KEPT_S: Final = 86_400
 """How long a site keeps a chunk that no Binary uses: the longest upload, and as much again for clock skew."""
 
-MATCH_CANDIDATES_MAX: Final = 500
-"""The most patients that one `$match` compares. More share a blocking key only if its value is a placeholder."""
+MATCH_CANDIDATES_MAX: Final = 500  # More share a blocking key only if its value is a placeholder.
+"""The most patients that one `$match` compares."""
 
-MISSING_MAX: Final = 500
-"""The most records of earlier summaries that one `$unpack` names or retires. They share its one transaction."""
+MISSING_MAX: Final = 500  # They share its one transaction.
+"""The most records of earlier summaries that one `$unpack` names or retires."""
 
-COMPARED_DOCUMENTS_MAX: Final = 20
-"""The most stored documents from which `$unpack` completes one patient's traits. Each may have a mebibyte."""
+COMPARED_DOCUMENTS_MAX: Final = 20  # Each may have a mebibyte.
+"""The most stored documents from which `$unpack` completes one patient's traits."""
 
 FETCHED_BYTES_MAX: Final = 2**28
 """The maximum size of one response to `import --from`, which holds it in memory. That fits a file of 200 MB."""
@@ -70,8 +70,8 @@ FETCHED_BYTES_MAX: Final = 2**28
 FETCHED_PAGES_MAX: Final = 10_000
 """The most pages of one search that `import --from` follows, so that a server's endless paging ends."""
 
-SUBSCRIPTIONS_MAX: Final = 200
-"""The most Subscriptions that a site sends. Each reads all of the site's changes."""
+SUBSCRIPTIONS_MAX: Final = 200  # Each reads all of the site's changes.
+"""The most Subscriptions that a site sends."""
 
 REGISTRATIONS_MAX: Final = 1_000
 """The most writes of Subscriptions that a site keeps: the current ones, and those refused in the last ten minutes."""
@@ -82,8 +82,8 @@ SUBSCRIPTION_HEADER_BYTES_MAX: Final = 8_192
 NOTIFICATION_PAUSE_S_MAX: Final = 300
 """The longest pause between two attempts at a notification. Each attempt adds an audit event."""
 
-REJECTED_MAX: Final = 100
-"""The most rejected records that a subscription's later notifications overtake. Each saved cursor lists them."""
+REJECTED_MAX: Final = 100  # Each saved cursor lists them.
+"""The most rejected records that a subscription's later notifications overtake."""
 
 CONFIRMED_REJECTED_MAX: Final = 1_000
 """The most rejected records that a subscription's later notifications overtake, if its endpoint accepts others."""

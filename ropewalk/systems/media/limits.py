@@ -43,11 +43,11 @@ SEGMENT_BYTES_MAX: Final = BLOB_BYTES_MAX
 PART_BYTES: Final = 16 * 1_048_576
 """The size of the parts in which a larger file of byte ranges is published. Edge nodes fetch whole files."""
 
-TITLE_BYTES_MAX: Final = 255
-"""The maximum length of a title's name, in bytes. It is often a folder's name."""
+TITLE_BYTES_MAX: Final = 255  # It is often a folder's name.
+"""The maximum length of a title's name, in bytes."""
 
-PATH_BYTES_MAX: Final = 1_024
-"""The maximum length of a file's path in its title, in bytes. The log stores the path of every file in a playlist."""
+PATH_BYTES_MAX: Final = 1_024  # The log stores the path of every file in a playlist.
+"""The maximum length of a file's path in its title, in bytes."""
 
 PATHS_KNOWN: Final = 4_096
 """How many paths' media types are cached, since many viewers request the same files."""
@@ -61,8 +61,8 @@ FOLLOW_S: Final = 10.0
 FOLLOW_AGAIN_S: Final = 0.2
 """The retry delay after the publisher could not be reached. Live playlists change every few seconds."""
 
-VIEWERS_MAX: Final = 4_096
-"""The most segment responses that a node sends at once. Each needs one of the node's 8,192 connections."""
+VIEWERS_MAX: Final = 4_096  # Each needs one of the node's 8,192 connections.
+"""The most segment responses that a node sends at once."""
 
 NEWCOMER_WAITS_S: Final = 1.0
 """How long a connection that is not playing yet waits for a slot. Another node may have one free."""
@@ -106,8 +106,8 @@ DISK_LEFT_BYTES: Final = 268_435_456
 OUTSIDE_S: Final = 1.0
 """How long another web server's response about a file is cached. Live playlists change every few seconds."""
 
-REDIRECTS_MAX: Final = 5
-"""The most redirects that are followed for one request to another web server. A longer chain is usually a loop."""
+REDIRECTS_MAX: Final = 5  # A longer chain is usually a loop.
+"""The most redirects that are followed for one request to another web server."""
 
 OUTSIDE_FILES_MAX: Final = 4_096
 """The maximum number of files whose responses from a third-party origin are cached, oldest out first."""

@@ -8,8 +8,8 @@ from typing import Final
 from ropewalk.core import COMMAND_BYTES_MAX
 from ropewalk.errors import invariant
 
-PRICE_MAX: Final = 100_000_000_000
-"""The highest price, in minor units. Times an order's largest quantity, it is still an exact number in JSON."""
+PRICE_MAX: Final = 100_000_000_000  # Times an order's largest quantity, it is still an exact number in JSON.
+"""The highest price, in minor units."""
 
 SKU_CHARS_MAX: Final = 255
 """The maximum length of a SKU or a handle, in characters, as in Shopify."""
@@ -17,8 +17,8 @@ SKU_CHARS_MAX: Final = 255
 TITLE_CHARS_MAX: Final = 255
 """The maximum length of a title, in characters, as in Shopify."""
 
-VARIANTS_MAX: Final = 2_048
-"""The maximum number of variants of a product, as in Shopify. Every response about a product lists them all."""
+VARIANTS_MAX: Final = 2_048  # Every response about a product lists them all.
+"""The maximum number of variants of a product, as in Shopify."""
 
 PICTURES_MAX: Final = 250
 """The maximum number of pictures of a product, as in Shopify."""
@@ -32,20 +32,17 @@ SEEN_MAX: Final = 2_000
 PAGE_BYTES_MAX: Final = 1_048_576
 """The size of the texts on one page of products, in bytes. A page ends early once it reaches this."""
 
-FILE_BYTES_MAX: Final = 512 * 1_048_576
-"""The maximum size of a CSV file. It is read in chunks, so this only limits temporary disk space."""
+FILE_BYTES_MAX: Final = 512 * 1_048_576  # It is read in chunks, so this only limits temporary disk space.
+"""The maximum size of a CSV file."""
 
-LINE_BYTES_MAX: Final = 4 * 1_048_576
-"""The maximum size of a line. A file with longer lines is not a product CSV."""
+LINE_BYTES_MAX: Final = 4 * 1_048_576  # A file with longer lines is not a product CSV.
+"""The maximum size of a line."""
 
 ROW_BYTES_MAX: Final = 400_000
 """The maximum size of one row, including the names of its columns."""
 
-ROW_LINES_MAX: Final = 10_000
-"""The maximum number of lines in one CSV row, which also stops an unclosed quote.
-
-Descriptions can have several hundred lines.
-"""
+ROW_LINES_MAX: Final = 10_000  # Descriptions can have several hundred lines.
+"""The maximum number of lines in one CSV row, which also stops an unclosed quote."""
 
 BATCH_BYTES: Final = 600_000
 """The size of the rows imported with one command, in bytes. With one more row they still fit into a command."""
@@ -71,7 +68,7 @@ ERRORS_MAX: Final = 1_000
 CHANGES_MAX: Final = 1_000
 """The maximum number of changes listed for one import or stocktake. The totals count all."""
 
-COUNTS_MAX: Final = 1_000_000
-"""The maximum number of rows in a stocktake. They are all in memory, since a variant's locations are added up."""
+COUNTS_MAX: Final = 1_000_000  # They are all in memory, since a variant's locations are added up.
+"""The maximum number of rows in a stocktake."""
 
 invariant(BATCH_BYTES + ROW_BYTES_MAX <= COMMAND_BYTES_MAX, "a batch fits a command")

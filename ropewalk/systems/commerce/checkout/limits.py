@@ -11,8 +11,8 @@ from ropewalk.errors import invariant
 LINES_MAX: Final = 100
 """The maximum number of lines in a checkout."""
 
-QUANTITY_MAX: Final = 1_000_000
-"""The maximum quantity in a checkout line. With prices of up to 10 million, totals fit in 64 bits."""
+QUANTITY_MAX: Final = 1_000_000  # With prices of up to 10 million, totals fit in 64 bits.
+"""The maximum quantity in a checkout line."""
 
 CODES_MAX: Final = 20
 """The maximum number of discount codes in a checkout."""
@@ -20,8 +20,8 @@ CODES_MAX: Final = 20
 TAX_RATES_MAX: Final = 10_000
 """The maximum number of tax rates: about as many as fit into one command."""
 
-TAX_REGIONS_MAX: Final = 300
-"""The maximum number of regions that a shop gives for a country. The error for an unknown one lists them."""
+TAX_REGIONS_MAX: Final = 300  # The error for an unknown one lists them.
+"""The maximum number of regions that a shop gives for a country."""
 
 TAX_PLACES_MAX: Final = 50_000
 """The maximum number of places in all tax rates. A rate has one for each pair of its regions and postcodes."""
@@ -44,8 +44,8 @@ CHECKOUT_S: Final = 6 * 3_600
 KEPT_S: Final = CHECKOUT_S + 24 * 3_600
 """How long a checkout and its responses are retained. The protocol asks for 24 hours after each request."""
 
-SCANNED_MAX: Final = 2_000
-"""The most payment numbers scanned for one page. Payments that never requested money leave gaps."""
+SCANNED_MAX: Final = 2_000  # Payments that never requested money leave gaps.
+"""The most payment numbers scanned for one page."""
 
 NOTES_MAX: Final = 1_000
 """The maximum number of events, and of adjustments, in an order."""

@@ -5,11 +5,11 @@ Checked by: tests/systems/commerce/stock/test_stories.py
 
 from typing import Final
 
-UNITS_MAX: Final = 1_000_000_000
-"""The maximum units of one SKU, or in one line. It is more than any shop has, and every sum fits in 64 bits."""
+UNITS_MAX: Final = 1_000_000_000  # It is more than any shop has, and every sum fits in 64 bits.
+"""The maximum units of one SKU, or in one line."""
 
-LINES_MAX: Final = 1_000
-"""The maximum lines in a reservation. Wholesale orders have a few hundred, and this many apply in milliseconds."""
+LINES_MAX: Final = 1_000  # Wholesale orders have a few hundred, and this many apply in milliseconds.
+"""The maximum lines in a reservation."""
 
 SKU_CHARS_MAX: Final = 255
 """The maximum length of a SKU in characters, as shops export them."""

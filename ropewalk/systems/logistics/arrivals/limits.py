@@ -15,11 +15,8 @@ Everything beyond a day is one class.
 AHEAD_MS_MAX: Final = 90 * 86_400_000
 """The maximum horizon of an estimate, longer than any voyage. A slower device is standing still."""
 
-PROGRESS_M_MIN: Final = 100
-"""How many metres a device must have approached before its own pace is used.
-
-A parked device's fixes differ by tens of metres.
-"""
+PROGRESS_M_MIN: Final = 100  # A parked device's fixes differ by tens of metres.
+"""How many metres a device must have approached before its own pace is used."""
 
 STANDING_MS_MIN: Final = 180_000
 """The shortest stop that is left out of a trip's pace. Shorter ones, as at traffic lights, are part of driving."""
@@ -27,11 +24,11 @@ STANDING_MS_MIN: Final = 180_000
 STANDING_MS_PER_M: Final = 1_000
 """A device is standing if its distance to the destination changes more slowly than this, which is below walking."""
 
-ERRORS_KEPT: Final = 200
-"""How many past errors are retained per horizon class. That gives their deciles to within a few percent."""
+ERRORS_KEPT: Final = 200  # That gives their deciles to within a few percent.
+"""How many past errors are retained per horizon class."""
 
-PACES_KEPT: Final = 50
-"""How many past trips are retained per distance class. More would hide changes in traffic."""
+PACES_KEPT: Final = 50  # More would hide changes in traffic.
+"""How many past trips are retained per distance class."""
 
 SILENT_MS: Final = 900_000
 """The age of a device's last fix at which its estimates are stale. A moving tracker reports every few minutes."""
@@ -51,8 +48,8 @@ HALT_MS: Final = 90_000
 HALT_M: Final = 50
 """How far a standing vehicle's fixes may be from the first of them."""
 
-LATE_GAP_MS_MAX: Final = 300_000
-"""The longest gap between two late fixes of one halt. In a longer one, live fixes may have been elsewhere."""
+LATE_GAP_MS_MAX: Final = 300_000  # In a longer one, live fixes may have been elsewhere.
+"""The longest gap between two late fixes of one halt."""
 
 RADIUS_M_MAX: Final = 13_000_000
 """The largest radius of a stop that makes a difference: the diameter of the earth."""
@@ -75,17 +72,17 @@ FLEET_WEIGHT: Final = 10
 MS_PER_KM_DEFAULT: Final = 180_000
 """The pace of a round before any is known: 20 km/h in a straight line, as in a city."""
 
-MS_PER_KM_MAX: Final = 1_000_000
-"""The slowest pace of a round, which is below walking. A vehicle seems slower after it has driven a loop."""
+MS_PER_KM_MAX: Final = 1_000_000  # A vehicle seems slower after it has driven a loop.
+"""The slowest pace of a round, which is below walking."""
 
 STAY_MS_DEFAULT: Final = 120_000
 """The time at a stop before any is known."""
 
-ETA_CHANGE_MS_MIN: Final = 300_000
-"""The smallest change of an estimate that is announced. A recipient would not act on less."""
+ETA_CHANGE_MS_MIN: Final = 300_000  # A recipient would not act on less.
+"""The smallest change of an estimate that is announced."""
 
-ETA_CHANGE_PERCENT_MIN: Final = 20
-"""The smallest announced change as a share of the time ahead. Less is within an estimate's usual error."""
+ETA_CHANGE_PERCENT_MIN: Final = 20  # Less is within an estimate's usual error.
+"""The smallest announced change as a share of the time ahead."""
 
 ETA_PAUSE_MS: Final = 300_000
 """The shortest time between two announcements of a round's changes, by the clock of its fixes."""

@@ -17,8 +17,8 @@ FIXES_MAX: Final = 8_192
 FIXES_RECORD_MAX: Final = BATCH_BYTES_MAX // FIX_BYTES
 """The maximum number of fixes in one log record."""
 
-UPLOAD_BYTES_MAX: Final = 16 * 1_048_576
-"""The maximum size of an NDJSON upload. It is more than a device sends in a day at one fix per second."""
+UPLOAD_BYTES_MAX: Final = 16 * 1_048_576  # It is more than a device sends in a day at one fix per second.
+"""The maximum size of an NDJSON upload."""
 
 DEVICE_CHARACTERS_MAX: Final = 256
 """The maximum length of a device name: enough for an OwnTracks MQTT topic, with room to spare."""
@@ -67,8 +67,8 @@ AGREEING_FIXES: Final = 3
 
 invariant(FIXES_MAX * FIX_BYTES + 65_536 <= COMMAND_BYTES_MAX, "a command holds its fixes and some names")
 
-MESSAGE_BYTES_KEPT: Final = 2_048
-"""How much of an unreadable MQTT message is set aside. An encrypted location has under a thousand bytes."""
+MESSAGE_BYTES_KEPT: Final = 2_048  # An encrypted location has under a thousand bytes.
+"""How much of an unreadable MQTT message is set aside."""
 
 BUFFERED_MS_MIN: Final = 900_000
 """The age from which a fix that a device sends comes from its buffer. A newer one may be from a slow clock."""

@@ -6,8 +6,8 @@ Checked by: tests/systems/payments/ach/test_combine.py, test_properties.py,
 
 from typing import Final
 
-PROBLEMS_MAX: Final = 1_000
-"""The most errors, and the most warnings, reported for one file. A longer list would not help."""
+PROBLEMS_MAX: Final = 1_000  # A longer list would not help.
+"""The most errors, and the most warnings, reported for one file."""
 
 LINES_MAX: Final = 10_000
 """The most lines, including padding, in a file made by merging or splitting. ACH operators accept no more."""

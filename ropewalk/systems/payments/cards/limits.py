@@ -15,11 +15,8 @@ At the limit, a new connection replaces one that has never sent a message. If al
 is closed.
 """
 
-IN_FLIGHT_MAX: Final = 256
-"""The most unanswered messages per connection; beyond this, reading from it pauses.
-
-For fairness, it also limits a connection's messages per turn of the event loop.
-"""
+IN_FLIGHT_MAX: Final = 256  # For fairness, it also limits a connection's messages per turn of the event loop.
+"""The most unanswered messages per connection; beyond this, reading from it pauses."""
 
 CALL_MESSAGES_MAX: Final = 256
 """The most messages in one call to a partition, so that a call always fits in one record."""
@@ -30,11 +27,9 @@ UNREAD_BYTES_MAX: Final = 262_144
 READ_BYTES: Final = 65_536
 """The most bytes read from a connection at once."""
 
+# ISO 8583:1987 messages have a few hundred bytes, or a few thousand with private fields.
 MESSAGE_BYTES_MAX: Final = 8_192
-"""The largest message, in bytes.
-
-ISO 8583:1987 messages have a few hundred bytes, or a few thousand with private fields.
-"""
+"""The largest message, in bytes."""
 
 IDLE_S: Final = 900.0
 """How long a connection may go without a complete message before it is closed.
@@ -57,10 +52,10 @@ STAND_INS_KEPT: Final = 100_000
 STAND_INS_OPEN_MAX: Final = 50_000
 """The most stand-in decisions that the issuer has not seen yet; beyond this, no more are made."""
 
-NEW_TIMES_MAX: Final = 16
+NEW_TIMES_MAX: Final = 16  # Senders resend only a few times, and a reversal names the first time or the last.
 """The most resend times of one card message that a stand-in queues for the issuer.
 
-Beyond this, the oldest are dropped. Senders resend only a few times, and a reversal names the first time or the last.
+Beyond this, the oldest are dropped.
 """
 
 HOLD_DAYS_MAX: Final = 31
@@ -69,12 +64,10 @@ HOLD_DAYS_MAX: Final = 31
 CARDS_ISSUED_MAX: Final = 4_096
 """The most cards that one command can issue."""
 
+# Networks allow 20 % for tips in restaurants and taxis, and 15 % for hotels. A fuel pump holds less than it sells,
+# and reports the final amount in an advice.
 ABOVE_HOLD_PERCENT_MAX: Final = 20
-"""How far, in percent, a request's final amount may exceed the hold.
-
-Networks allow 20 % for tips in restaurants and taxis, and 15 % for hotels. A fuel pump holds less than it sells, and
-reports the final amount in an advice.
-"""
+"""How far, in percent, a request's final amount may exceed the hold."""
 
 CLOCK_AHEAD_S: Final = 86_400
 """How far a message's time may be ahead of the service's clock."""

@@ -21,8 +21,8 @@ Open payments are always retained. Each takes about 1,000 bytes in every snapsho
 has the transfers and the archive the message, for ever.
 """
 
-DOCUMENTS_BYTES_MAX: Final = 32 * 1_048_576
-"""The most bytes of compressed XML that records of rules 12 keep in memory. Later rules keep all of it on disk."""
+DOCUMENTS_BYTES_MAX: Final = 32 * 1_048_576  # Rules 12. Later rules keep all of it on disk.
+"""The most bytes of compressed XML in memory, in the replay of old logs."""
 
 ARCHIVE_PIECE: Final = 512
 """Messages of accepted payments per blob in the segment store, about 400 kB.
@@ -30,11 +30,10 @@ ARCHIVE_PIECE: Final = 512
 Until a blob is full, its messages are part of every snapshot.
 """
 
-OPEN_MAX: Final = 10_000
+OPEN_MAX: Final = 10_000  # Each new payment scans up to twice this many for one to evict, in half a millisecond.
 """The most open payments retained in addition to `PAYMENTS_KEPT`.
 
-Beyond this, recalls that would wait for a person are rejected. Each new payment scans up to twice this many for one
-to evict, in half a millisecond.
+Beyond this, recalls that would wait for a person are rejected.
 """
 
 RETURNS_MAX: Final = 16

@@ -12,14 +12,14 @@ from ropewalk.storage import RUNS_MERGED
 ROWS_MAX: Final = 8_190
 """The most events per request and rows per reply, as in TigerBeetle: 1 MiB of 128-byte rows."""
 
-RECORD_ROWS_MAX: Final = BATCH_BYTES_MAX // 128
-"""The most 128-byte rows in one log record. Tables reserve this much, so none grows during a record."""
+RECORD_ROWS_MAX: Final = BATCH_BYTES_MAX // 128  # Tables reserve this much, so none grows during a record.
+"""The most 128-byte rows in one log record."""
 
 SEGMENT_ROWS: Final = 65_536
 """Transfers held in memory before they are written as a segment: 8 MiB, written in milliseconds."""
 
-SEGMENTS_MAPPED_MAX: Final = 256
-"""Segments that stay mapped in memory. Mapping one again takes some tens of microseconds."""
+SEGMENTS_MAPPED_MAX: Final = 256  # Mapping one again takes some tens of microseconds.
+"""Segments that stay mapped in memory."""
 
 PIECE_ENTRIES: Final = 131_072
 """Entries per index blob, and so per merge step, which takes a few milliseconds."""

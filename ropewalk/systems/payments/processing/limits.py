@@ -19,12 +19,10 @@ FILE_BYTES_MAX: Final = 128 * 1_048_576
 UPLOADS_MAX: Final = 16
 """The most incomplete uploads of one bank. A new one evicts its oldest."""
 
+# This leaves half the outbox for other messages, even if all other shards are down. A file that would exceed it
+# starts only if no other is waiting; a file for more than 32 other shards can exceed it alone.
 ASKED_BYTES_MAX: Final = OUTBOX_BYTES_MAX // 2
-"""The most bytes of undecided ACH files in flight to other shards, at one part per file and shard.
-
-This leaves half the outbox for other messages, even if all other shards are down. A file that would exceed it starts
-only if no other is waiting; a file for more than 32 other shards can exceed it alone.
-"""
+"""The most bytes of undecided ACH files in flight to other shards, at one part per file and shard."""
 
 HELD_MAX: Final = 64
 """The most held files of one bank awaiting a decision. Each takes up to `FILE_BYTES_MAX` in the segment store."""
@@ -32,8 +30,8 @@ HELD_MAX: Final = 64
 HELD_LISTED_MAX: Final = 1_000
 """The most held files listed. The oldest released or discarded ones are dropped first."""
 
-CANDIDATES_MAX: Final = 16
-"""The most original entries that a held entry offers to choose from. A step's verdicts must fit in one message."""
+CANDIDATES_MAX: Final = 16  # A step's verdicts must fit in one message.
+"""The most original entries that a held entry offers to choose from."""
 
 BATCHES_SEARCHED_MAX: Final = 256
 """The newest batches with its trace number that are searched for a return with a wrong company id or effective date.
@@ -65,11 +63,8 @@ REJECTED_FILES_LISTED: Final = 10
 WORDS_MAX: Final = 200
 """The most characters in the `who` or `why` of a decision."""
 
-REFUSALS_KEPT: Final = 64
-"""How many outcomes of cross-shard ACH files are retained for callers to fetch.
-
-This applies separately to refusals and to lists of warnings. Each has up to 100 items.
-"""
+REFUSALS_KEPT: Final = 64  # This applies separately to refusals and to lists of warnings. Each has up to 100 items.
+"""How many outcomes of cross-shard ACH files are retained for callers to fetch."""
 
 ENTRIES_STEP: Final = 32_768
 """ACH entries per slice, the unit in which a file is processed. Delivered batches end where a slice ends."""
@@ -101,20 +96,14 @@ FILES_STEP: Final = 64
 ROWS_DELETED_STEP: Final = 2_048
 """Rows of expired deliveries that one step deletes. A window may have millions."""
 
-FAR_ENTRIES_MAX: Final = 16_384
-"""The most entries in one message to another shard. At about 46 bytes each, they fit in a command."""
+FAR_ENTRIES_MAX: Final = 16_384  # At about 46 bytes each, they fit in a command.
+"""The most entries in one message to another shard."""
 
-SENT_MAX: Final = 16
-"""The most outstanding requests to other shards, beyond which a settlement window pauses.
+SENT_MAX: Final = 16  # Otherwise a million entries for a shard that is down would fill the outbox.
+"""The most outstanding requests to other shards, beyond which a settlement window pauses."""
 
-Otherwise a million entries for a shard that is down would fill the outbox.
-"""
-
-REMITTANCE_LINES_MAX: Final = 16
-"""The most addenda texts that a statement shows per entry, as for an instant payment.
-
-A CTX entry may have 9,999 addenda, and a page of a statement 1,000 entries.
-"""
+REMITTANCE_LINES_MAX: Final = 16  # A CTX entry may have 9,999 addenda, and a page of a statement 1,000 entries.
+"""The most addenda texts that a statement shows per entry, as for an instant payment."""
 
 
 ERRORS_TOLD_MAX: Final = 100
