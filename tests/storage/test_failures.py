@@ -8,7 +8,7 @@ import shutil
 import sqlite3
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
 
 import pytest
@@ -20,6 +20,7 @@ from ropewalk.core.partition import Partition
 from ropewalk.errors import Damaged, NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.http.builtin_routes.health import health_of
 from ropewalk.runtime.partition.checkpoints import Checkpoints
+from ropewalk.storage.local import sqlite
 from ropewalk.storage.local.files import FileSegmentStore, FileSnapshots
 from ropewalk.storage.local.sqlite import SqliteEngine, SqliteLog
 from ropewalk.storage.ports.engine import Storage
@@ -27,6 +28,15 @@ from ropewalk.storage.ports.snapshots import write_snapshot
 from tests.runtime.counter import Add, counter
 from tests.runtime.node.test_node import counters
 from tests.storage.conformance.ports import payloads
+
+
+@asynccontextmanager
+async def open_log(folder):
+    log = SqliteLog(folder / "log.db")
+    try:
+        yield log
+    finally:
+        await log.close()
 
 
 @contextmanager
@@ -318,5 +328,47 @@ def test_a_batch_that_does_not_fit_the_disk_leaves_no_record_and_no_gap(tmp_path
         assert (await log.extend([b"2", b"3"]), await log.last(), await log.append(b"4")) == (3, 3, 4)
         assert await payloads(log) == [b"1", b"2", b"3", b"4"]
         await log.close()
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("age_s", [0, 60])
+@pytest.mark.parametrize("name", ["log.db", "log.db-wal"])
+@pytest.mark.parametrize("is_replaced", [False, True])
+def test_a_log_takes_nothing_while_one_of_its_files_is_away(tmp_path, monkeypatch, age_s, name, is_replaced):
+    file, away = tmp_path / name, tmp_path / "away"
+    monkeypatch.setattr(sqlite, "time_ns", lambda: tmp_path.stat().st_ctime_ns + age_s * 10**9)
+
+    async def main():
+        async with open_log(tmp_path) as log:
+            await log.append(b"a")
+            checked_ns = tmp_path.stat().st_ctime_ns
+            file.rename(away)
+            if is_replaced:
+                file.touch()
+            # As the clock would have, in a folder of that age.
+            while age_s and tmp_path.stat().st_ctime_ns == checked_ns:
+                os.utime(tmp_path)
+            for _ in range(2):
+                with pytest.raises(NotAccepted, match=f"{name} was deleted or moved"):
+                    await log.append(b"b")
+            away.replace(file)
+            await log.append(b"c")
+            assert await payloads(log) == [b"a", b"c"]
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize(("age_s", "looks"), [(2, 5), (60, 1)])
+def test_appends_look_at_the_wal_only_while_its_folder_could_change_unnoticed(tmp_path, monkeypatch, age_s, looks):
+    paths, stat = [], os.stat
+    monkeypatch.setattr(sqlite, "time_ns", lambda: stat(tmp_path).st_ctime_ns + age_s * 10**9)
+
+    async def main():
+        async with open_log(tmp_path) as log:
+            monkeypatch.setattr(os, "stat", lambda path, **options: paths.append(path) or stat(path, **options))
+            for _ in range(5):
+                await log.append(b"a")
+            assert paths.count(str(tmp_path / "log.db-wal")) == looks
 
     asyncio.run(main())
