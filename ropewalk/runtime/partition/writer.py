@@ -172,12 +172,12 @@ class Writer:
 
     def _note(self, appended: Position | RopewalkError) -> Position | RopewalkError:
         # Another writer is no fault: a handover begins that way.
-        name, failed_before = self._identity.log_name, not isinstance(self.failure, Overtaken | None)
+        failed_before = not isinstance(self.failure, Overtaken | None)
         self.failure = appended if isinstance(appended, NotAccepted) else None
         if not (failed_before or isinstance(self.failure, Overtaken | None)):
-            LOG.warning("Can't write to %s: %s (trying again)", name, self.failure)
+            LOG.warning("Can't write to %s: %s (trying again)", self._identity.log_name, self.failure)
         elif failed_before and isinstance(appended, int):
-            LOG.warning("Can write to %s again", name)
+            LOG.warning("Can write to %s again", self._identity.log_name)
         return appended
 
     async def _append(self, draft: Draft, *, give_up: Callable[[], bool]) -> Position | RopewalkError:
