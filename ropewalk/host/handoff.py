@@ -3,14 +3,14 @@
 `asyncio.run_coroutine_threadsafe` costs a task, two futures and two wake-ups for each.
 
 Promise:    each caller that still waits gets one outcome, also if the handoff is closed.
-Checked by: tests/app/node/client/test_call_batches.py
+Checked by: tests/app/node/client/test_call_batches.py, tests/host/test_handoff.py
 """
 
 import asyncio
 import threading
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Iterable, Sequence
-from concurrent.futures import Future, InvalidStateError
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
+from concurrent.futures import CancelledError, Future, InvalidStateError
 from contextlib import suppress
 from contextvars import Context, copy_context
 from typing import Any, Generic, TypeVar
@@ -130,6 +130,26 @@ class Handoff(Generic[T, A]):
                 item.task.cancel()
 
         _call_unless_closed(self._loop, forget)
+
+
+def run_blocking(work: Coroutine[Any, Any, A], loop: asyncio.AbstractEventLoop) -> A:
+    """Do as `asyncio.run_coroutine_threadsafe(work, loop).result()` does, with a lock in place of a second future."""
+    running = threading.Lock()
+    ended: list[asyncio.Task[A]] = []
+
+    def end(task: asyncio.Task[A]) -> None:
+        if not task.cancelled():
+            # Else the error of an interrupted caller would be logged.
+            task.exception()
+        ended.append(task)
+        running.release()
+
+    running.acquire()
+    loop.call_soon_threadsafe(lambda: loop.create_task(work).add_done_callback(end))
+    running.acquire()
+    if ended[0].cancelled():
+        raise CancelledError
+    return ended.pop().result()
 
 
 def _call_unless_closed(loop: asyncio.AbstractEventLoop, callback: Callable[..., None], *arguments: object) -> None:

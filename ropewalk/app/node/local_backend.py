@@ -23,6 +23,7 @@ from ropewalk.core.limits import DEADLINE_DEFAULT_S
 from ropewalk.core.machine import NO_ID
 from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
+from ropewalk.host.handoff import run_blocking
 from ropewalk.net.resilience.deadlines import Deadline
 from ropewalk.net.resilience.retries import Failure, Idempotency, persistent_pause_s
 from ropewalk.runtime.service.handles import ServiceHandle
@@ -111,7 +112,7 @@ class EmbeddedBackend:
                 f"`call_sync` would block the event loop that must answer it. Use `await {function.name}.call(…)`."
             )
         self._check_process()
-        return asyncio.run_coroutine_threadsafe(self.call_with_token(function, call, options), self._loop).result()
+        return run_blocking(self.call_with_token(function, call, options), self._loop)
 
     def watch(self, function: Function[Any, Any], call: Call, options: Options) -> Updates:
         """Subscribe to a query from any event loop."""
@@ -162,7 +163,7 @@ class EmbeddedBackend:
         if asyncio._get_running_loop() is self._loop:
             raise AppUsageError("`is_ready_sync` would block the app's event loop. Use `await app.is_ready()`.")
         self._check_process()
-        return asyncio.run_coroutine_threadsafe(self.is_ready(), self._loop).result()
+        return run_blocking(self.is_ready(), self._loop)
 
     def _check_process(self) -> None:
         if os.getpid() != self._pid:
