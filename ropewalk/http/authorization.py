@@ -16,7 +16,7 @@ Checked by: tests/access/test_permissions.py, test_route_table.py
 
 import math
 import secrets
-from collections.abc import Mapping
+from collections.abc import Container, Iterable, Mapping
 from http import HTTPStatus
 from typing import Final
 
@@ -168,6 +168,18 @@ def _check_limits(caller: Caller, owner: Mapping[str, str]) -> None:
             raise may_not(f"{caller.name} is limited to the {kind} {value!r}, and this operation is not.")
 
 
+def unchanged_paths(generated: Iterable[Operation], served: Iterable[Operation]) -> set[str]:
+    """Return the paths at which the last `served` POST operation is a `generated` one."""
+    last = {each.path: each for each in served if each.method == "POST"}
+    return {each.path for each in generated if last.get(each.path) is each}
+
+
+def check_unchanged(path: str, unchanged: Container[str]) -> None:
+    """Raise Problem (403) if the program has removed a call's route or given it a check, which a batch would skip."""
+    if path not in unchanged:
+        raise may_not(f"The program has replaced or removed POST {path}, so a batch may not run that command.")
+
+
 def is_owner(caller: Caller | None, kind: str, value: str) -> bool:
     """Return True unless there is a caller who is limited to another owner of this kind."""
     return caller is None or caller.owns(kind, value)
@@ -188,11 +200,6 @@ def refused(caller: Caller, detail: str) -> Problem:
 def may_not(detail: str) -> Problem:
     """Return the 403 problem for a missing permission or another's object."""
     return Problem(HTTPStatus.FORBIDDEN, "may_not", detail)
-
-
-def not_in_batch(path: str) -> Problem:
-    """Return the 403 problem for a batch with a command whose own route the program has changed."""
-    return may_not(f"The program has replaced or removed POST {path}, so a batch may not run that command.")
 
 
 def not_signed_in() -> Problem:

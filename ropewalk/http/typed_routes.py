@@ -29,7 +29,7 @@ from ropewalk.core.machine import NO_ID, Request
 from ropewalk.core.site_messages import having_seen, refusal_in
 from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import InvalidResult, OutcomeUnknown, Rejected, RopewalkError, Unseen
-from ropewalk.http.authorization import check_permission, not_in_batch, verified_caller
+from ropewalk.http.authorization import check_permission, check_unchanged, unchanged_paths, verified_caller
 from ropewalk.http.endpoints import CallOptions, operations_of, with_optional_who
 from ropewalk.http.json_bodies import body_decoder
 from ropewalk.http.protocol.direct_requests import CallHandler
@@ -81,9 +81,12 @@ def typed_operations(service: Service) -> Iterator[Operation]:
     read_needs = service.needs if isinstance(service.needs, str) else "read"
     router = Router(meanings=_MEANINGS, empty_body=b"", read_needs=read_needs)
     replied = _with_token("Replied", "reply", types.reply)
-    for name, kind in members(types.commands):
-        yield _command_operation(name, kind, needs[kind], types, replied, has_versions=SITE.of(service) != "")
-    _add_batch(router, types, needs, service.operations)
+    singles = {
+        kind: _command_operation(name, kind, needs[kind], types, replied, has_versions=SITE.of(service) != "")
+        for name, kind in members(types.commands)
+    }
+    yield from singles.values()
+    _add_batch(router, types, singles, service.operations)
     _add_state(router, types)
     for name, kind in () if types.queries is None else members(types.queries):
         summary = _summary(kind) or f"Answer {name}"
@@ -176,10 +179,9 @@ def members(union: object) -> Iterator[tuple[str, type[msgspec.Struct]]]:
         yield str(kind.__name__ if tag is None else tag), kind
 
 
-def _add_batch(router: Router, types: Types, needs: Mapping[type, Permission], own: Sequence[Operation]) -> None:
-    """Add the route for many commands in order. It refuses one whose route is among the service's `own`."""
-    posts = {each.path for each in own if each.method == "POST"}
-    replaced = {kind: path for name, kind in members(types.commands) if (path := f"/commands/{name}") in posts}
+def _add_batch(router: Router, types: Types, singles: Mapping[Any, Operation], own: Sequence[Operation]) -> None:
+    """Add the route for many commands in order. The service's `own` operations replace the commands' `singles`."""
+    unchanged = unchanged_paths(singles.values(), [*singles.values(), *own])
     decoder: msgspec.msgpack.Decoder[object] = msgspec.msgpack.Decoder(cast(type, types.reply))
     replied_many = _with_token("RepliedMany", "replies", GenericAlias(list, (types.reply,)))
 
@@ -187,12 +189,10 @@ def _add_batch(router: Router, types: Types, needs: Mapping[type, Permission], o
         if not 1 <= len(batch.commands) <= BATCH_REQUESTS_MAX:
             raise Rejected(f"The request has {len(batch.commands)} commands. Send 1 to {BATCH_REQUESTS_MAX}.")
         commands = batch.commands
-        for kind, path in replaced.items():
-            if kind in map(type, commands):
-                raise not_in_batch(path)
+        for kind in dict.fromkeys(map(type, commands)):
+            check_unchanged(singles[kind].path, unchanged)
+            check_permission(terms.caller, cast(Permission, singles[kind].needs))
         if terms.caller is not None:
-            for permission in sorted({needs[type(each)] for each in commands}):
-                check_permission(terms.caller, permission)
             commands = [signed_by(each, terms.caller) for each in commands]
         replies, token = await _submit(node, commands, terms)
         if None in replies:
@@ -201,7 +201,7 @@ def _add_batch(router: Router, types: Types, needs: Mapping[type, Permission], o
         values = [_decoded(decoder, reply) for reply in replies if reply is not None]
         return Reply(replied_many(values, str(token)), token)
 
-    needed = {needs[kind] for _, kind in members(types.commands)}
+    needed = {each.needs for each in singles.values()}
     router.endpoint(
         "/commands",
         "Apply many commands in order; those for one partition are in one record",

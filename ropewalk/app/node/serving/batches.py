@@ -33,14 +33,14 @@ from ropewalk.app.database.rows.arguments.stored import is_stored_row
 from ropewalk.app.errors import Refuse
 from ropewalk.app.node.dispatcher import OrderedCall, procedure_of, send_ordered
 from ropewalk.app.node.serving.revalidation import check_exported
-from ropewalk.app.node.serving.routes import path_of, unchanged_paths
+from ropewalk.app.node.serving.routes import path_of
 from ropewalk.core.callers import Caller
 from ropewalk.core.codec import checksum
 from ropewalk.core.limits import BATCH_BYTES_MAX
 from ropewalk.core.machine import NO_ID, Request
 from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import Failed, NotAccepted, OutcomeUnknown, Rejected
-from ropewalk.http.authorization import count_batch, not_in_batch, verified_caller
+from ropewalk.http.authorization import check_unchanged, count_batch, unchanged_paths, verified_caller
 from ropewalk.http.budgets import hold_bytes
 from ropewalk.http.problems import bad_request
 from ropewalk.http.requests import body_of, deadline_s_of, json_response, priority_of, request_id_of
@@ -108,7 +108,7 @@ def batch_operations(code: Registry, singles: Sequence[Operation]) -> list[Opera
         if not 1 <= len(commands) <= COMMANDS_MAX:
             raise Rejected(f"The request has {len(commands)} commands. Send 1 to {COMMANDS_MAX}.")
         count_batch(http, len(commands))
-        batch = _Batch(node, http, unchanged_paths(node, singles))
+        batch = _Batch(node, http, unchanged_paths(singles, node.service.operations))
         for place, command in enumerate(commands):
             batch.add(code, place, command)
         await batch.run(running)
@@ -256,8 +256,7 @@ class _Batch:
             if command is None or command.is_internal:
                 raise Refuse("not_found", f"{self._node.name} has no command {given.name[:64]!r}.", 404)
             # Before anything is submitted, so a missing permission refuses the whole batch.
-            if (path := path_of(command)) not in self._unchanged:
-                raise not_in_batch(path)
+            check_unchanged(path_of(command), self._unchanged)
             call = pipeline.accept(procedure_of(command), self._caller, bytes(given.arguments))
             if given.is_exported:
                 check_exported(code, command, bytes(given.arguments))

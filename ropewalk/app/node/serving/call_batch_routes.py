@@ -28,11 +28,11 @@ from ropewalk.app.database.messages import KEY_REUSED, value_in
 from ropewalk.app.database.transactions.step_replies import Run
 from ropewalk.app.errors import Refuse
 from ropewalk.app.node.dispatcher import FunctionProcedure, procedure_of, start_task
-from ropewalk.app.node.serving.routes import path_of, problem_of, trusted_run, unchanged_paths
+from ropewalk.app.node.serving.routes import path_of, problem_of, trusted_run
 from ropewalk.core.partitioning import PartitionMap, count_of
 from ropewalk.errors import OutcomeUnknown, Rejected, RopewalkError
 from ropewalk.host.tasks import is_set_within
-from ropewalk.http.authorization import count_batch, verified_caller
+from ropewalk.http.authorization import count_batch, unchanged_paths, verified_caller
 from ropewalk.http.budgets import hold_bytes
 from ropewalk.http.clients.worker_identity import WORKER, worker_header
 from ropewalk.http.limits import UNCOUNTED_BYTES
@@ -222,7 +222,7 @@ class _CallBatch:
 
     def _accepted(self) -> list[tuple[int, RoutedCall]]:
         """Return the valid and permitted calls with their places. Decline the others."""
-        unchanged = unchanged_paths(self._node, [operation for _, operation in self._routes.values()])
+        unchanged = unchanged_paths([each for _, each in self._routes.values()], self._node.service.operations)
         caller, accepted = self._caller, []
         stamps = dict(each.partition(":")[::2] for each in self._http.headers.get(STAMP, "").split(","))
         for name in stamps.keys() & self._routes.keys():

@@ -10,7 +10,7 @@ Checked by: tests/app/node/serving/test_routes.py
 """
 
 import inspect
-from collections.abc import AsyncGenerator, Iterable
+from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from functools import partial
 from http import HTTPStatus
@@ -79,15 +79,6 @@ def operations_of(code: Registry) -> list[Operation]:
     commands = [command for command in code.commands.values() if not command.is_internal]
     posts = [_operation(code, each) for each in (*commands, *code.queries.values())]
     return [*posts, *(_get_operation(code, each) for each in code.queries.values())]
-
-
-def unchanged_paths(node: Node, own: Iterable[Operation]) -> set[str]:
-    """Return the paths at which a node serves the functions' `own` POST operations.
-
-    A program may have removed an operation or wrapped it in a check, which a batch must not bypass.
-    """
-    served = {each.path: each for each in node.service.operations if each.method == "POST"}
-    return {each.path for each in own if served.get(each.path) is each}
 
 
 def path_of(function: Function[Any, Any]) -> str:
