@@ -14,11 +14,11 @@ from contextlib import suppress
 from typing import Generic, TypeVar
 
 from ropewalk.core.callers import Caller
-from ropewalk.core.logged_callers import attributed
 from ropewalk.core.machine import NO_ID, Request
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.net.request_batcher import Batcher
 from ropewalk.runtime.service.handles import Answers, ServiceHandle
+lazy from ropewalk.runtime.calls.pipeline import request_for
 
 R = TypeVar("R")
 
@@ -55,7 +55,7 @@ class CommandBatcher(Generic[R]):
         self, command: bytes, answered: Callable[[R | CommandFailure], None], caller: Caller | None = None
     ) -> None:
         """Queue a command. `answered` is called once, with the reply as decoded by `read`, or with an error."""
-        self._batcher.add((attributed(Request(NO_ID, command), caller), answered))
+        self._batcher.add((request_for(NO_ID, command, caller), answered))
 
     async def _submit(self, asked: list[tuple[Request, Callable[[R | CommandFailure], None]]]) -> None:
         requests = [request for request, _ in asked]

@@ -36,7 +36,6 @@ from ropewalk.coordination.locks.state import claim_key, space_of, subject_of
 from ropewalk.core.callers import Caller
 from ropewalk.core.codec import encode_message
 from ropewalk.core.event_feed import NumberedEvent
-from ropewalk.core.logged_callers import attributed
 from ropewalk.core.machine import Request
 from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import NotAccepted, Rejected
@@ -44,7 +43,7 @@ from ropewalk.http.authorization import check_owner, may_not
 from ropewalk.http.endpoints import CallOptions
 from ropewalk.http.problems import Problem, bad_request
 from ropewalk.http.router import Router
-from ropewalk.http.submission import checked_reply
+from ropewalk.http.submission import submit_requests
 from ropewalk.runtime.service import handles
 from ropewalk.runtime.service.handles import EventWatch, PartitionHandle, ServiceHandle
 
@@ -126,9 +125,9 @@ async def applied(node: ServiceHandle, message: Command, terms: CallOptions) -> 
     """Apply a command, and return its reply. Raises Problem on a refusal, or NotAccepted for a full queue."""
     if terms.caller is not None:
         check_owner(terms.caller, SPACE, space(message))
-    request = attributed(Request(terms.request_id, encode_message(message)), terms.caller)
-    answers = await node.partitions[node.partition_of(space(message))].submit([request], deadline_s=terms.deadline_s)
-    return accepted(_REPLIES.decode(checked_reply(answers.replies[0], request.id)))
+    partition, request = node.partition_of(space(message)), Request(terms.request_id, encode_message(message))
+    reply, _ = await submit_requests(node, partition, [request], deadline_s=terms.deadline_s, caller=terms.caller)
+    return accepted(_REPLIES.decode(reply))
 
 
 async def acquire(node: ServiceHandle, asked: Claiming, terms: CallOptions) -> Held | Waiting | Busy:

@@ -13,7 +13,7 @@ An entrance reads a wire format and writes one. It has no rule about calls. A ca
 batch: the calls of a batch share only their terms.
 
 A service's own handler parses its field's format, and chooses its commands and their partition. So it has no
-`Procedure`, and joins at `identify` and `send_record`.
+`Procedure`, and joins at `identify` and `send_record`. `Node.call` checks no rights, and joins at `send_record`.
 
 Promise:    a call that `accept` or `prepare` refuses has had no effect; each other call gets one outcome, which is
             the same in a batch as alone.

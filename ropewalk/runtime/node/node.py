@@ -21,7 +21,6 @@ from ropewalk.core.attention import STALLED_S, Finding
 from ropewalk.core.callers import Caller
 from ropewalk.core.codec import decode_value, encode_message, encode_value
 from ropewalk.core.limits import DEADLINE_DEFAULT_S, KEYS_PAGE_DEFAULT, KEYS_PAGE_MAX
-from ropewalk.core.logged_callers import attributed
 from ropewalk.core.machine import NO_ID, Growing, Request
 from ropewalk.core.mailbox import Retention
 from ropewalk.core.partitioning import Partitioning, partition_of
@@ -35,6 +34,7 @@ from ropewalk.host.tasks import background_tasks, open_tasks
 from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority
 from ropewalk.net.rpc import ListeningRpcTransport, RpcTransport
 from ropewalk.runtime.calls.event_readers import pass_on_readers, reader_findings
+from ropewalk.runtime.calls.pipeline import Terms, request_for, send_record
 from ropewalk.runtime.calls.placed_partition import PlacedPartition, replica_of
 from ropewalk.runtime.clocks.clock_watch import ClockWatch
 from ropewalk.runtime.clocks.guarded_clock import GuardedClock, guarded
@@ -677,7 +677,7 @@ class Node:
         self, command: msgspec.Struct, *, request_id: RequestId = NO_ID, caller: Caller | None = None
     ) -> list[Request]:
         """Encode a command as the requests of one log record, preceded by the service's `plan` for it, if any."""
-        request = attributed(Request(as_request_id(request_id), encode_message(command)), caller)
+        request = request_for(as_request_id(request_id), encode_message(command), caller)
         plan = self._plan(command)
         return [request] if plan is None else [Request(NO_ID, encode_message(plan)), request]
 
@@ -700,16 +700,14 @@ class Node:
             OutcomeUnknown  the command may have been applied: retry with the same id
         """
         reply_type = self._types.reply
-        partition = self.service.partition_about(command)
+        partition = self._partitions[self.service.partition_about(command)]
         requests = self.requests_of(command, request_id=request_id, caller=caller)
-        answers = await self.submit(requests, partition=partition, deadline_s=deadline_s, priority=priority)
-        reply = answers.replies[-1]
+        reply, token = await send_record(partition, requests, None, Terms(deadline_s, priority))
         if reply is None:
             shown = request_id.hex() if isinstance(request_id, bytes) else repr(str(request_id))
             raise Rejected(f"The request id {shown} was used before with another command. Use a new one.")
         if reply.startswith(REFUSED):
             check_seen(reply)
-        token = self._partitions[partition].token(answers.position)
         try:
             return Reply(decode_value(reply, reply_type), token)
         except (ValueError, TypeError, RecursionError) as error:

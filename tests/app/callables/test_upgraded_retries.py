@@ -16,6 +16,7 @@ from ropewalk.app.callables.calls.functions import Options
 from ropewalk.app.database.messages import value_in
 from ropewalk.app.node.local_backend import EmbeddedBackend
 from ropewalk.app.state_machine.execution.evaluation import AppEvaluation
+from ropewalk.coordination.locks.service import coordination
 from ropewalk.core.earlier_ids import EarlierId, ForwardedCallers, RekeyedRequest, join_forwarded, split_forwarded
 from ropewalk.core.logged_callers import join_callers
 from ropewalk.core.machine import NO_ID, AttributedRequest, Request
@@ -177,9 +178,9 @@ async def test_a_follower_forwards_the_earlier_key():
             assert value_in(await EmbeddedBackend(node).call(c.function, call, Options("k", caller=caller))) == b"1"
 
 
-async def users(site):
+async def users(site, kind="card"):
     """Return the headers of one user with its keys under its name alone, and as a limited proxy's."""
-    limits = {"gate": {}, "ada": {"card": "ada"}}
+    limits = {"gate": {}, "ada": {kind: "ada"}}
     return [await site.key(name, "proxy", "client", only=only) | SAME for name, only in limits.items()]
 
 
@@ -213,6 +214,28 @@ async def test_a_services_command_takes_effect_once(tmp_path, rule, status):
             for headers in (earlier, limited, limited | {"idempotency-key": '"other"'})
         ]
     assert (first.json(), retry.status_code, other.json()) == (1, status, 2)
+
+
+async def test_a_command_that_a_handler_passes_to_its_node_takes_effect_once(tmp_path):
+    async def add(service, command: Add, terms) -> int:
+        return (await service.call(command, request_id=terms.request_id, caller=terms.caller)).value
+
+    router = Router()
+    router.endpoint("/add", "Add", Add, answer=int, handler=add, method="POST", owner={"card": "counter"})
+    async with secured(with_operations(counters(), *operations_of(router.endpoints)), tmp_path) as site:
+        body = ADD | {"counter": "ada"}
+        responses = [await site.http.post("/add", json=body, headers=each) for each in await users(site)]
+    assert [each.json() for each in responses] == [1, 1]
+
+
+async def test_a_command_of_the_lock_service_takes_effect_once(tmp_path):
+    async with secured(coordination, tmp_path) as site:
+        earlier, limited = await users(site, "space")
+        _, retry, other = [
+            await site.http.post("/counters/add", json={"name": "ada/a"}, headers=headers)
+            for headers in (earlier, limited, limited | {"idempotency-key": '"other"'})
+        ]
+    assert (retry.status_code, other.json()["value"]) == (422, 2)
 
 
 async def test_a_services_batch_takes_effect_once(tmp_path):

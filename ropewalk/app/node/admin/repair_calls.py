@@ -19,8 +19,8 @@ from ropewalk.app.state_machine.machine import AppMachine
 from ropewalk.app.state_machine.repairs.journal import read_records
 from ropewalk.core.callers import Caller
 from ropewalk.core.chain import Position
-from ropewalk.core.logged_callers import attributed
-from ropewalk.core.machine import NO_ID, Request
+from ropewalk.core.machine import NO_ID
+from ropewalk.runtime.calls.pipeline import request_for
 from ropewalk.runtime.calls.placed_partition import replica_of
 from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.service.handles import PartitionHandle
@@ -71,7 +71,7 @@ async def send_built_in(
     node: Node, call: Call, request_id: bytes, caller: Caller | None, partition: PartitionHandle | None = None
 ) -> tuple[bytes, Position]:
     """Send a call to a partition, by default its key's."""
-    request = attributed(Request(request_id, msgspec.msgpack.encode(call)), caller)
+    request = request_for(request_id, msgspec.msgpack.encode(call), caller)
 
     async def attempt(left_s: float) -> tuple[bytes, Position]:
         rerouter = Rerouter(node, asyncio.get_running_loop().time() + left_s)

@@ -23,11 +23,11 @@ from ropewalk.app.state_machine.splits.protocol import COORDINATOR, SplitStage
 from ropewalk.app.state_machine.splits.requests import CANCEL_CALL, begin_call
 from ropewalk.app.state_machine.splits.resharder import SplitProgress
 from ropewalk.core.callers import Caller
-from ropewalk.core.logged_callers import attributed
-from ropewalk.core.machine import NO_ID, Request
+from ropewalk.core.machine import NO_ID
 from ropewalk.core.partitioning import PartitionMap, log_name, map_of, partition_of
 from ropewalk.errors import NotAccepted, Rejected, sentence
 from ropewalk.runtime.calls.inspections import Inspection
+from ropewalk.runtime.calls.pipeline import request_for
 from ropewalk.runtime.cluster.scale_out import measured_costs
 from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.node.split_preflight import check_headroom
@@ -121,7 +121,7 @@ class AppSplitter:
         return False
 
     async def _submit(self, call: Call, caller: Caller | None) -> bytes:
-        answers = await self._node.submit([attributed(Request(NO_ID, msgspec.msgpack.encode(call)), caller)])
+        answers = await self._node.submit([request_for(NO_ID, msgspec.msgpack.encode(call), caller)])
         return value_in(answers.replies[0] or b"")
 
     async def _check_deliveries(self, partitions: int) -> None:
