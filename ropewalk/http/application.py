@@ -177,9 +177,7 @@ class Application:
         request = Request(scope, receive)
         operation = self._operation(scope)
         # Browsers send a preflight request without credentials.
-        response = (
-            preflight_response(request) if operation.origins and is_allowed(request, operation.origins) else None
-        )
+        response = preflight_response(request) if operation.origins and is_allowed(scope, operation.origins) else None
         claim = None
         try:
             if response is None:

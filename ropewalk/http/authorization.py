@@ -124,7 +124,7 @@ def authorize(caller: Caller, operation: Operation, scope: Scope) -> None:
     if permission is None:
         raise refused(caller, f"{operation.method} {operation.path} states no permission, so nobody may use it.")
     if not operation.roles.isdisjoint(caller.roles) or (
-        caller.scopes
+        operation.scope_prefixes
         and not caller.may("read")
         and any(s.startswith(operation.scope_prefixes) for s in caller.scopes)
     ):

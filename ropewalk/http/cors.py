@@ -12,6 +12,7 @@ from typing import Final
 
 from starlette.requests import Request
 from starlette.responses import Response
+from starlette.types import Scope
 
 from ropewalk.errors import Rejected
 from ropewalk.http.requests import header
@@ -39,9 +40,12 @@ def parse_origin(text: str) -> str:
     return f"{scheme}://{host}" if port in ("", _DEFAULT_PORTS[scheme]) else f"{scheme}://{host}:{port}"
 
 
-def is_allowed(request: Request, origins: Container[str]) -> bool:
+def is_allowed(scope: Scope, origins: Container[str]) -> bool:
     """Return whether a request comes from a page of one of these origins."""
-    return header(request, b"origin") in origins
+    for name, value in scope["headers"]:
+        if name == b"origin":
+            return value.decode("latin-1") in origins
+    return False
 
 
 def preflight_response(request: Request) -> Response | None:

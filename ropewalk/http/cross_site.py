@@ -12,7 +12,6 @@ from http import HTTPStatus
 from typing import Final
 from urllib.parse import urlsplit
 
-from starlette.requests import Request
 from starlette.types import Scope
 
 from ropewalk.http.cors import is_allowed
@@ -34,7 +33,7 @@ def foreign_page_problem(operation: Operation, scope: Scope) -> Problem | None:
     """Return the `cross_site_problem` of a request, unless its operation only reads, or allows the page's origin."""
     if operation.method in READING_METHODS:
         return None
-    if operation.origins and is_allowed(Request(scope), operation.origins):
+    if operation.origins and is_allowed(scope, operation.origins):
         return None
     return cross_site_problem(scope, compares_origin=not operation.checks_origin)
 

@@ -27,7 +27,6 @@ from opentelemetry import trace
 from starlette.requests import Request as HttpRequest
 from starlette.responses import Response
 
-from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import RopewalkError
 from ropewalk.http.authorization import PREPARED, VERIFIED, WITHHELD, aborted
 from ropewalk.http.budgets import CLAIM, Claim, has_room
@@ -73,7 +72,7 @@ def answer_alone(request: DirectRequest) -> bool:
         return False
     response = None
     with suppress(Exception):
-        response = _success(request, read.answer, call.partition.token(read.position))
+        response = _success(request, read.answer, str(call.partition.token(read.position)))
     if type(response) is not bytes:
         return False
     _respond(request, _OK, response)
@@ -136,6 +135,7 @@ class DirectBatch(msgspec.Struct, eq=False):
     def _receive(self, outcomes: pipeline.Outcomes) -> None:
         is_slow = (monotonic() - self.start_s) * 1e9 >= SLOW_NS
         failures: dict[object, tuple[int, bytes]] = {}
+        token, token_text = None, ""
         for number, outcome in outcomes:
             request = self.requests[number]
             if request.claim is None:
@@ -145,8 +145,10 @@ class DirectBatch(msgspec.Struct, eq=False):
             if isinstance(outcome, Exception):
                 status, response = _shared_failure(request, outcome, failures)
             else:
+                if outcome[1] is not token:
+                    token, token_text = outcome[1], str(outcome[1])
                 try:
-                    status, response = _OK, _success(request, *outcome)
+                    status, response = _OK, _success(request, outcome[0], token_text)
                     if isinstance(response, Response):
                         request.claim = request.claim.split()
                         request.claim.hold_response(len(response.body), has_effect=request.call.procedure.changes)
@@ -236,17 +238,17 @@ def _respond(request: DirectRequest, status: int, response: bytes | Response, cl
         request.responder.decline(scope, request.body)
 
 
-def _success(request: DirectRequest, reply: bytes | None, token: VectorClock) -> bytes | Response:
+def _success(request: DirectRequest, reply: bytes | None, token: str) -> bytes | Response:
     """Return a small response's headers and body, or a large response. Raises the error that the reply holds."""
     route = request.route
     handler, origins = route.handler, route.operation.origins
     result = handler.result(reply, request.call.message)
     origin = request.headers.get(b"origin") if origins else None
-    head, start, end = _envelope(handler.procedure.changes, str(token), handler.headers, origins, origin)
+    head, start, end = _envelope(handler.procedure.changes, token, handler.headers, origins, origin)
     if (size := len(start) + len(result) + len(end)) <= UNCOUNTED_BYTES:
         return b"content-length: %d\r\n%b%b%b%b" % (size, head, start, result, end)
     response = whole_response(start + result + end, JSON)
-    response.raw_headers += [(_TOKEN, str(token).encode("latin-1")), *handler.headers]
+    response.raw_headers += [(_TOKEN, token.encode("latin-1")), *handler.headers]
     return response
 
 

@@ -131,7 +131,7 @@ def prepare(
     request_id: bytes = NO_ID,
 ) -> RoutedCall:
     """Identify, encode and route an accepted call. A command without an idempotency `key` has the `request_id`."""
-    partition = procedure.partition_of(node, call)
+    partition = node.partitions[0] if len(node.partitions) == 1 else procedure.partition_of(node, call)
     if not procedure.changes:
         return RoutedCall(procedure, partition, procedure.encode(call, NO_ID, caller, terms))
     earlier = None

@@ -598,7 +598,11 @@ class Node:
     ) -> None:
         self.service = service
         self._plan = PLAN.of(service)
-        self._partitions: Sequence[PartitionHandle] = replicas
+        self.partitions: Sequence[PartitionHandle] = replicas
+        """The service's partitions, indexed by number. The handles stay valid when replicas move.
+
+        An online split appends to this list. The new partitions hold no keys until `partitioning` includes them.
+        """
         self.topology = TopologyView(service, cast("list[PartitionHandle]", replicas))
         self.companions = companions or {}
         self.parent: Node | None = None
@@ -622,14 +626,6 @@ class Node:
         return self.service.types
 
     @property
-    def partitions(self) -> Sequence[PartitionHandle]:
-        """The service's partitions, indexed by number. The handles stay valid when replicas move.
-
-        An online split appends to this list. The new partitions hold no keys until `partitioning` includes them.
-        """
-        return self._partitions
-
-    @property
     def partitioning(self) -> Partitioning:
         """The newest map from keys to partitions that this process knows."""
         return self.homes or self.topology.partitioning
@@ -640,23 +636,23 @@ class Node:
 
     async def wait_for_partitions(self, more_than: int) -> None:
         """Wait until an online split has made `partitions` longer than `more_than`."""
-        await self.topology.wait_until(lambda: len(self._partitions) > more_than)
+        await self.topology.wait_until(lambda: len(self.partitions) > more_than)
 
     @property
     def replicas(self) -> list[LocalPartition]:
         """The replicas, indexed by number. Where this node has none, the element raises `NoReplica` for any state."""
-        if not any(isinstance(each, PlacedPartition) for each in self._partitions):
-            return cast("list[LocalPartition]", self._partitions)
-        return [replica_of(each) or cast(LocalPartition, each) for each in self._partitions]
+        if not any(isinstance(each, PlacedPartition) for each in self.partitions):
+            return cast("list[LocalPartition]", self.partitions)
+        return [replica_of(each) or cast(LocalPartition, each) for each in self.partitions]
 
     @replicas.setter
     def replicas(self, replicas: list[LocalPartition]) -> None:
-        self._partitions = replicas
+        self.partitions = replicas
 
     @property
     def local_replicas(self) -> list[LocalPartition]:
         """The replicas that this process has now. In a cluster of more than three nodes, those are only some."""
-        return [local for each in self._partitions if (local := replica_of(each)) is not None]
+        return [local for each in self.partitions if (local := replica_of(each)) is not None]
 
     def partition_of(self, key: str) -> int:
         """Return the number of the partition that holds `key`."""
@@ -700,7 +696,7 @@ class Node:
             OutcomeUnknown  the command may have been applied: retry with the same id
         """
         reply_type = self._types.reply
-        partition = self._partitions[self.service.partition_about(command)]
+        partition = self.partitions[self.service.partition_about(command)]
         requests = self.requests_of(command, request_id=request_id, caller=caller)
         reply, token = await send_record(partition, requests, None, Terms(deadline_s, priority))
         if reply is None:
@@ -769,8 +765,8 @@ class Node:
         priority: Priority = DEFAULT_PRIORITY,
     ) -> Answers:
         """Write encoded requests into one record of a partition, for bulk writes or untyped machines."""
-        check_whole("partition", partition, least=0, most=len(self._partitions) - 1)
-        return await self._partitions[partition].submit(requests, deadline_s=deadline_s, priority=priority)
+        check_whole("partition", partition, least=0, most=len(self.partitions) - 1)
+        return await self.partitions[partition].submit(requests, deadline_s=deadline_s, priority=priority)
 
     @property
     def _types(self) -> Types:
@@ -783,7 +779,7 @@ class Node:
     ) -> Reply:
         check_level(level)
         check_deadline(deadline_s)
-        leader = self._partitions[partition]
+        leader = self.partitions[partition]
         takes_part = self.service.has_holds and self.coordinators
         read_decided = READ_DECIDED.of(self.coordinators[0].service) if takes_part else None
         if level == STRONG and read_decided is not None:

@@ -241,7 +241,7 @@ class SharedNode(Node):
 
     def use(self, local: Node | None) -> None:
         """Send further calls to the partitions of a node in this process, or with None to the leader's."""
-        self._partitions = self._forwarded if local is None else local.partitions
+        self.partitions = self._forwarded if local is None else local.partitions
         self.guard = None if local is None else local.guard
         self.parent = None if local is None else local.parent
         self.siblings = () if local is None else local.siblings
