@@ -182,6 +182,7 @@ def members(union: object) -> Iterator[tuple[str, type[msgspec.Struct]]]:
 def _add_batch(router: Router, types: Types, singles: Mapping[Any, Operation], own: Sequence[Operation]) -> None:
     """Add the route for many commands in order. The service's `own` operations replace the commands' `singles`."""
     unchanged = unchanged_paths(singles.values(), [*singles.values(), *own])
+    needs = {kind: cast(Permission, each.needs) for kind, each in singles.items()}
     decoder: msgspec.msgpack.Decoder[object] = msgspec.msgpack.Decoder(cast(type, types.reply))
     replied_many = _with_token("RepliedMany", "replies", GenericAlias(list, (types.reply,)))
 
@@ -191,7 +192,7 @@ def _add_batch(router: Router, types: Types, singles: Mapping[Any, Operation], o
         commands = batch.commands
         for kind in dict.fromkeys(map(type, commands)):
             check_unchanged(singles[kind].path, unchanged)
-            check_permission(terms.caller, cast(Permission, singles[kind].needs))
+            check_permission(terms.caller, needs[kind])
         if terms.caller is not None:
             commands = [signed_by(each, terms.caller) for each in commands]
         replies, token = await _submit(node, commands, terms)
@@ -201,7 +202,7 @@ def _add_batch(router: Router, types: Types, singles: Mapping[Any, Operation], o
         values = [_decoded(decoder, reply) for reply in replies if reply is not None]
         return Reply(replied_many(values, str(token)), token)
 
-    needed = {each.needs for each in singles.values()}
+    needed = set(needs.values())
     router.endpoint(
         "/commands",
         "Apply many commands in order; those for one partition are in one record",
