@@ -21,6 +21,11 @@ def is_sealed_value(value: bytes) -> bool:
     return value.startswith(_MEMBER, 1)
 
 
+def lacks_digest(value: bytes) -> bool:
+    """Return True for the MessagePack of a sealed value that only code with its key can compare with another."""
+    return is_sealed_value(value) and "digest" not in msgspec.msgpack.decode(value)
+
+
 def are_same_values(one: bytes, other: bytes) -> bool:
     """Return True if values in MessagePack are equal, or have the same digest while at least one is sealed."""
     if one == other or not (is_sealed_value(one) or is_sealed_value(other)):

@@ -21,7 +21,7 @@ NO_STAMPS: Final = "Its worker runs Ropewalk 0.5.0 or earlier, which can't conve
 
 UNREADABLE: Final = "Its worker runs an earlier release of Ropewalk, which can't read the run."
 
-ACTIVATION_FORM: Final = 15
+ACTIVATION_FORM: Final = 16
 """The newest form of a workflow's activation. It is the version of the journal's machine that has introduced it."""
 
 _FORM_OF_06: Final = 9

@@ -11,10 +11,11 @@ Checked by: tests/coordination/workflows/test_client.py
 import asyncio
 from collections.abc import Callable, Mapping
 from operator import attrgetter
-from typing import Final, Literal, cast
+from typing import Final, Literal, NamedTuple, cast
 
 import msgspec
 
+from ropewalk.coordination.jobs.messages import Stamped
 from ropewalk.coordination.jobs.shard_marks import shard_of, unmarked
 from ropewalk.coordination.run_client import RunClient
 from ropewalk.coordination.workflows.incidents import PAGE_MAX, first_page
@@ -45,7 +46,7 @@ from ropewalk.core.codec import checksum, encode_value
 from ropewalk.core.limits import DEADLINE_DEFAULT_S
 from ropewalk.core.machine import NO_ID
 from ropewalk.core.old_marks import without_type_stamp
-from ropewalk.core.sealed_values import are_same_values
+from ropewalk.core.sealed_values import are_same_values, is_sealed_value
 from ropewalk.errors import NotAccepted, Rejected, invalid
 from ropewalk.http.companions import ANYBODY, ask_as, call_companion, list_all, list_by_id, locate, not_refused
 from ropewalk.http.endpoints import CallOptions
@@ -56,8 +57,16 @@ from ropewalk.runtime.service.handles import ServiceHandle
 
 SUFFIX: Final = "-workflows"
 
-ANSWER_STAMP: Final = ExtensionKey[Callable[[object], bytes] | None]("ropewalk.answer_stamp", default=None)
-"""A function that returns `Answer.stamp` for a value."""
+
+class AnswerForm(NamedTuple):
+    """An app's functions that give an answer its `stored` form, and return a stored one in the clear."""
+
+    stored: Callable[[object], Stamped]
+    opened: Callable[[object], object]
+
+
+_PLAIN_FORM: Final = AnswerForm(lambda value: Stamped(value, b""), lambda value: value)
+ANSWER_FORM: Final = ExtensionKey[AnswerForm]("ropewalk.answer_form", default=_PLAIN_FORM)
 
 RUN_TERMS: Final = ExtensionKey[Mapping[str, RunTerms]]("ropewalk.run_terms", default={})
 """For each of an app's workflows, the terms of a run whose key a user has chosen."""
@@ -211,25 +220,46 @@ async def answer(
 
     Raises Rejected if the wait is already answered, or the run has ended.
     """
-    command, service = Answer(id_, name, value, who), getattr(node, "service", None)
-    if service and (stamp_of := ANSWER_STAMP.of(service)):
-        command = msgspec.structs.replace(command, stamp=stamp_of(value) or msgspec.UNSET)
-    reply = await submit_answer(_RUNS.companion(node), command, caller)
+    service = getattr(node, "service", None)
+    form = ANSWER_FORM.of(service) if service else _PLAIN_FORM
+    stored = form.stored(value)
+    command = Answer(id_, name, stored.value, who, stamp=stored.stamp or msgspec.UNSET)
+    reply = await submit_answer(_RUNS.companion(node), command, caller, form.opened)
     return cast(Summary, not_refused(reply, caller.request_id, conflicts=_RUNS.conflicts))
 
 
-async def submit_answer(journal: ServiceHandle, command: Answer, caller: CallOptions) -> object:
+async def submit_answer(
+    journal: ServiceHandle, command: Answer, caller: CallOptions, opened: Callable[[object], object]
+) -> object:
     """Return the journal's reply to an answer. A retry succeeds even with another stamp or ciphertext."""
+
+    async def earlier_reply() -> Summary | None:
+        return reply_to_repeat(await ask_as(journal, GetRun(command.id), View | None), command, opened)
+
     try:
-        return await call_companion(journal, command, caller)
+        reply = await call_companion(journal, command, caller)
     except Problem as problem:
-        view = await ask_as(journal, GetRun(command.id), View | None) if problem.name == "key_reused" else None
-        given, value = (command.name, command.who), encode_value(command.value)
-        answers = [each for each in view.journal if each.what in (What.ANSWERED, What.SIGNALLED)] if view else []
-        values = [encode_value(each.value) for each in answers if (each.step, each.who) == given]
-        if view and any(are_same_values(each, value) for each in values):
-            return view.summary
+        if problem.name == "key_reused" and (summary := await earlier_reply()):
+            return summary
         raise
+    if isinstance(reply, Refused) and may_be_repeat(command, reply):
+        return await earlier_reply() or reply
+    return reply
+
+
+def may_be_repeat(command: Answer, refusal: Refused) -> bool:
+    """Return True if the journal may have refused an answer only because it can't compare it with the first."""
+    return refusal.reason == "answered" and is_sealed_value(encode_value(command.value))
+
+
+def reply_to_repeat(view: View | None, command: Answer, opened: Callable[[object], object]) -> Summary | None:
+    """Return a run's summary if it has an equal answer. Only the sender can compare sealed ones."""
+    given, value = (command.name, command.who), encode_value(opened(command.value))
+    for each in view.journal if view else ():
+        is_rival = each.what in (What.ANSWERED, What.SIGNALLED) and (each.step, each.who) == given
+        if view and is_rival and are_same_values(encode_value(opened(each.value)), value):
+            return view.summary
+    return None
 
 
 async def pause(node: ServiceHandle, id_: str, *, who: str, why: str = "", caller: CallOptions = ANYBODY) -> Summary:

@@ -161,7 +161,7 @@ def activation_job(id_: str, run: QueuedRun, settings: WorkflowSettings, now_ns:
     arguments = Activation(
         id_, run.began_ns, run.activation, now_ns, run.trace, run.is_successor, version, bool(run.queued),
         has_large_values=run.has_large_values, run_number=run.number, has_backlog=run.backlog is not None,
-        is_rerun=run.is_rerun, may_run_ahead=settings.checks_follows,
+        is_rerun=run.is_rerun, may_run_ahead=settings.checks_follows, has_sealed_digests=run.has_sealed_digests,
     ).encoded()  # fmt: skip
     queue = queue_settings(run.workflow)
     return Enqueue(

@@ -336,9 +336,12 @@ class Activation(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     is_rerun: bool = False
     may_run_ahead: bool = False
     """True if the journal checks what a note `follows`."""
+    has_sealed_digests: bool = False
 
     def encoded(self) -> bytes:
         """Return the JSON. It is wrapped, so that workers that would misread the run don't get it, or fail."""
+        if self.has_sealed_digests:
+            return msgspec.json.encode([16, self])
         if self.is_rerun:
             return msgspec.json.encode([14, self])
         if self.has_backlog:

@@ -2,9 +2,9 @@
 
     start ──► `RepeatedStart` ──the leader's code compares both──► `SettleStart` ──► nothing, or a dead letter
 
-Only an app's migrations tell whether both inputs mean the same, and replicas may run different code. So the verdict
-is a command of its own. Neither verdict starts anything, so later messages need not wait for it. The run remembers
-the last accepted repeat, and equal ones need no comparison.
+Only an app's migrations and keys tell whether both inputs mean the same, and replicas may run different code. So the
+verdict is a command of its own. Neither verdict starts anything, so later messages need not wait for it. The run
+remembers the last accepted repeat, and equal ones need no comparison.
 
 A command that fails can't write. So a conflict is sent again, and fails while its row is marked.
 
@@ -29,6 +29,7 @@ from ropewalk.core.codec import checksum, encode_value
 from ropewalk.core.effects import At, Publish, Send
 from ropewalk.core.keyed import Applied
 from ropewalk.core.keyed_state.state import keys_after
+from ropewalk.core.sealed_values import lacks_digest
 from ropewalk.errors import Rejected
 
 SUBJECT: Final = "/repeated-starts"
@@ -47,7 +48,7 @@ def defer(state: Mapping[str, Value], start: Start, now_ns: int) -> Applied[Valu
     if not isinstance(run, QueuedRun) or not start.stamp or (first := _first_input(state, run, start)) is None:
         return None
     value = encode_value(start.input)
-    if first.stamp == start.stamp or first.value == value:
+    if (first.stamp == start.stamp and not lacks_digest(first.value)) or first.value == value:
         return None
     digest = checksum(encode_value((first.value, first.stamp, value, start.stamp)))
     if digest == run.accepted_repeat:

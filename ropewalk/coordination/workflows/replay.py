@@ -33,6 +33,7 @@ from ropewalk.coordination.workflows.event_loop import UnavailableInWorkflow, Wo
 from ropewalk.coordination.workflows.flow import Call, Child, Do, Flow, Function, GaveUp, Wait, WorkflowUsageError
 from ropewalk.coordination.workflows.lean_digests import DIGEST_BYTES, lean_digest
 from ropewalk.coordination.workflows.limits import STEP_CHARS_MAX, STEPS_MAX, WORDS_CHARS_MAX
+from ropewalk.coordination.workflows.messages import Note
 from ropewalk.coordination.workflows.repeated_starts import Comparison
 from ropewalk.coordination.workflows.signal_queues import SignalQueues
 from ropewalk.coordination.workflows.state import (
@@ -59,7 +60,7 @@ from ropewalk.coordination.workflows.step_changes import StepChanges
 from ropewalk.coordination.workflows.step_names import StepNames
 from ropewalk.coordination.workflows.step_requests import StepRequest
 from ropewalk.core.codec import checksum, decode_value, encode_value
-from ropewalk.core.sealed_values import input_checksum
+from ropewalk.core.sealed_values import SEALED_START, input_checksum
 from ropewalk.core.signatures import signature_of
 from ropewalk.errors import Bug, Rejected, described, sentence
 from ropewalk.observability.function_meters import FunctionMeters
@@ -126,6 +127,8 @@ class Workflow(msgspec.Struct, frozen=True):
     """How long its ended runs are kept, or 0 for as long as the journal keeps any."""
     source: Callable[..., Any] | None = None
     """The user's function, if `function` only wraps it."""
+    open_digest: Callable[[bytes], bytes] = bytes
+    """Undoes `Replay.seal_digest`. Raises ValueError."""
 
     def __post_init__(self) -> None:
         # Now, since a deploy may replace the source file while this code still runs.
@@ -240,6 +243,8 @@ class Replay:
         """The stamps of the input, of the step's result that is being decoded, and of the `result`."""
         self.input_digest = b""
         """A checksum of the stored input, which tells this run from one that a restore has lost."""
+        self.seal_digest: Callable[[bytes], bytes] = bytes
+        """Returns a digest in its stored form, which is sealed once the function has used a secret."""
         self.newer: tuple[bytes, ...] = ()
         self.lease = "", 0
         self.workflow_name, self.run_number = workflow.name, 1
@@ -297,6 +302,12 @@ class Replay:
             return
         if self._unchecked is not None:
             self._unchecked.append(entry)
+        if entry.digest.startswith(SEALED_START):
+            try:
+                entry = with_digests(entry, self._workflow.open_digest)
+            except ValueError as error:
+                self.fail(f"Entry {entry.number} of the journal can't be read. {error}.")
+                return
         if entry.what in (What.BEGUN, What.COMPENSATING):
             self.has_undo_keys = entry.digest == OWN_UNDO_KEYS or (self.has_undo_keys and entry.value == UNDO_KEYS)
         if self.newer and entry.stamp:
@@ -481,7 +492,9 @@ class Replay:
             if other is None or other.fingerprint != ask.fingerprint:
                 self.changes.refuse(ask)
             elif ask.is_reworded:
-                self.changes.unnoted[ask.name] = ask.fingerprint
+                # The note has a checksum of this.
+                is_secret = self.seal_digest(ask.fingerprint) != ask.fingerprint
+                self.changes.unnoted[ask.name] = b"" if is_secret else ask.fingerprint
         self.changes.reworded.clear()
 
     def _second_replay(self) -> "Replay | None":
@@ -901,6 +914,14 @@ def replayed(id_: str, workflow: Workflow, journal: Iterable[Entry], newer: tupl
     for entry in journal:
         replay.take(entry)
     return replay
+
+
+def with_digests[T: (Entry, Note)](entry: T, convert: Callable[[bytes], bytes]) -> T:
+    """Return a step's entry or note with both digests of its arguments converted."""
+    if (digest := convert(entry.digest)) == entry.digest:
+        return entry
+    outline = entry.outline and msgspec.structs.replace(entry.outline, lean_digest=convert(entry.outline.lean_digest))
+    return msgspec.structs.replace(entry, digest=digest, outline=outline)
 
 
 def copy_of(args: tuple[Any, ...]) -> tuple[Any, ...]:

@@ -147,6 +147,9 @@ ENDS_MAY_BE_CONDITIONAL: Final = 16
 KEYS_ARE_INDEXED: Final = 16
 """From this version, a run whose id is a checksum keeps its key, and is in the indexes by key."""
 
+DIGESTS_MAY_BE_SEALED: Final = 16
+"""From this version, a run with a sealed digest has activations that only workers since release 0.12 take."""
+
 
 def as_of(command: Command | Timer | Message, version: int) -> Command | Timer | Message:
     """Return a command with the fields of versions 8 and later as a leader of `version` has treated them."""

@@ -322,6 +322,8 @@ class QueuedRun(Run, frozen=True, tag="queued_run", omit_defaults=True, gc=False
     """True if the job queue has items that its steps have yielded."""
     is_rerun: bool = False
     """True if its journal has discarded entries: see `reruns`."""
+    has_sealed_digests: bool = False
+    """True if its journal has a digest that workers of release 0.11 can't open: see `Replay.seal_digest`."""
     is_forgotten: bool = False
     """True if it is deleted as soon as it has ended: see `erasure`."""
     holder: Holder | None = None

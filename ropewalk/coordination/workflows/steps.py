@@ -66,6 +66,7 @@ from ropewalk.coordination.workflows.state import (
 from ropewalk.core import keyed
 from ropewalk.core.effects import At, Effect, Send
 from ropewalk.core.keyed import Applied
+from ropewalk.core.sealed_values import SEALED_START
 
 _JOB_ENDS: Final = {JobState.DONE: What.DONE, JobState.REJECTED: What.REFUSED}
 _DELEGATING: Final = (What.ENQUEUED, What.CHILD_STARTED, What.UNDO_ENQUEUED)
@@ -165,6 +166,12 @@ def apply_note(
         changes["failed_step"] = command.failed_step
     if command.has_shared_number:
         changes["has_shared_number"] = True
+    if (
+        version >= rules.DIGESTS_MAY_BE_SEALED
+        and command.digest.startswith(SEALED_START)
+        and isinstance(run, QueuedRun)
+    ):
+        changes["has_sealed_digests"] = True
     writes = entry_writes(
         id_, run, what, now_ns, step=step, value=command.value, digest=command.digest, why=command.why, who=other,
         slot=slot, stamp=command.stamp, is_repeatable=command.is_repeatable, outline=command.outline,

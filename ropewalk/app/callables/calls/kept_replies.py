@@ -16,9 +16,11 @@ import msgspec
 from ropewalk.app.callables.calls.arguments import Arguments
 from ropewalk.app.callables.calls.contracts import is_migrated_step
 from ropewalk.app.callables.calls.results import ResultCodec
+from ropewalk.app.callables.calls.secret_copies import opened_digest, sealed_digest
 from ropewalk.app.database.evolution.chain import Unconvertible
+from ropewalk.app.database.evolution.stamps import AppCode
 from ropewalk.app.database.messages import KEY_REUSED, RESULT, RESULT_OUTDATED, Call, LeasedCall, value_in
-from ropewalk.app.database.rows.serialization.encodings import SecretUse
+from ropewalk.app.database.rows.serialization.encodings import SECRET_USE, SecretUse
 from ropewalk.app.database.transactions.step_replies import Run
 from ropewalk.coordination.jobs.receipts import Receipts
 from ropewalk.coordination.jobs.shard_marks import unmarked
@@ -48,12 +50,17 @@ class KeptReply(NamedTuple):
     arguments: Arguments
     results: ResultCodec
     run: Run | None
+    code: AppCode | None
+    """The app of the job or step, if it has one."""
 
     def keep(self, reply: bytes, token: str = "") -> tuple[bytes, str]:
         """Store a reply, and return it. A refusal has had no effect, so its command may run again."""
         if reply.startswith(RESULT):
             result = self.results.stamped(value_in(reply), use=SecretUse(True))
-            receipt = _Receipt(self.call.name, next(self._digests()), result.value, result.stamp, token)
+            digest = next(self._digests())
+            if self.code is not None:
+                digest = sealed_digest(self.code, SECRET_USE.get(), digest)
+            receipt = _Receipt(self.call.name, digest, result.value, result.stamp, token)
             self.receipts.add(self.name, msgspec.msgpack.encode(receipt))
         return reply, token
 
@@ -63,7 +70,9 @@ class KeptReply(NamedTuple):
             return None
         receipt = msgspec.msgpack.decode(stored, type=_Receipt)
         is_migrated = isinstance(self.call, LeasedCall) or is_migrated_step(self.call.stamp)
-        if receipt.command != self.call.name or not (is_migrated or receipt.digest in self._digests()):
+        # An EncodingError fails the attempt, which leaves the job to code that has the key.
+        digest = receipt.digest if self.code is None else opened_digest(self.code, receipt.digest)
+        if receipt.command != self.call.name or not (is_migrated or digest in self._digests()):
             return KEY_REUSED, ""
         try:
             return RESULT + self.results.current(receipt.result, receipt.stamp), receipt.token

@@ -9,9 +9,13 @@
 
 A command may write the field after it has copied the value, so its effects are sealed when it has returned.
 
+A reader of the log could test guesses against a plain digest of such a value. So a digest is sealed if only the app's
+code compares it, and left out if that code can compare the values instead. Nodes of release 0.11 know neither form.
+
 Promise:    every reader gets the plain value. An app without encodings does none of this.
-Not given:  sealing of copies by an encoding that can't take a key.
-Checked by: tests/app/test_secret_copies.py, test_secret_annotations.py
+Not given:  sealing of copies by an encoding that can't take a key. Hiding of a digest that the queue or the journal
+            must compare by itself, or of a checksum in an id or idempotency key, which a restore must give again.
+Checked by: tests/app/test_secret_copies.py, test_secret_annotations.py, test_secret_digests.py
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -22,10 +26,17 @@ from typing import Final, TypeVar, cast
 import msgspec
 from msgspec.structs import replace
 
+from ropewalk.app.callables.calls.arguments import Arguments
 from ropewalk.app.database.evolution.stamps import AppCode, decoded, encoded, plain_stamp
 from ropewalk.app.database.refusal_classes import refusal_json, sealed_refusal
-from ropewalk.app.database.rows.serialization.data_keys import DataKey, classes_for_keys, current_key
-from ropewalk.app.database.rows.serialization.encodings import SECRET_USE, SecretUse, note_secret, with_holders
+from ropewalk.app.database.rows.serialization.data_keys import DataKey, classes_for_keys, current_key, opened_json
+from ropewalk.app.database.rows.serialization.encodings import (
+    SECRET_USE,
+    EncodingError,
+    SecretUse,
+    note_secret,
+    with_holders,
+)
 from ropewalk.app.database.rows.serialization.sealed_values import is_sealed
 from ropewalk.app.database.store.schema import QUEUE
 from ropewalk.app.database.transactions import queue
@@ -38,7 +49,7 @@ from ropewalk.coordination.jobs.messages import RELEASE_BYTES, Enqueue
 from ropewalk.core.codec import checksum, encode_value
 from ropewalk.core.json_layouts import digest_of
 from ropewalk.core.machine import Event, Message
-from ropewalk.core.sealed_values import is_sealed_value
+from ropewalk.core.sealed_values import SEALED_MEMBER, is_sealed_value
 
 T = TypeVar("T")
 
@@ -73,6 +84,13 @@ def sealing_key(code: AppCode, use: SecretUse | None = None) -> DataKey | None:
 def key_for(code: AppCode, secrets: tuple[type, ...]) -> DataKey:
     """Return the key for a value whose codec has these `secrets`. Raises AppUsageError if there can be none."""
     return cast(DataKey, current_key(_wrapping_classes(code.encoding_classes, secrets)))
+
+
+def key_for_arguments(code: AppCode, secrets: tuple[type, ...], json: bytes) -> DataKey | None:
+    """Return the key for stored arguments that have `secrets`, or a checksum in the place of an encoded value."""
+    if secrets:
+        return key_for(code, secrets)
+    return sealing_key(code, SecretUse(True)) if code.encoding_classes and Arguments.has_checksum(json) else None
 
 
 def pass_secret(code: AppCode, secrets: tuple[type, ...]) -> None:
@@ -113,6 +131,40 @@ def sealed_data(key: DataKey, data: object) -> object:
 def sealed_job(key: DataKey, job: Enqueue) -> Enqueue:
     """Return a job with sealed arguments. The queue recognizes its repeat by their digest."""
     return replace(job, arguments=sealed_value(key, job.arguments, digest=digest_of(job.arguments, job.layout)))
+
+
+def sealed_answer(code: AppCode, value: object) -> object:
+    """Return an answer in the stored form. Only its run knows whether it waits for a secret."""
+    key = sealing_key(code, SecretUse(True)) if type(value) is not bool and code.annotates_secrets else None
+    return value if key is None else sealed_data(key, value)
+
+
+def opened_data(code: AppCode, data: object) -> object:
+    """Undo `sealed_data`, if this code can."""
+    with suppress(EncodingError):
+        if type(data) is dict and SEALED_MEMBER in data:
+            return msgspec.json.decode(watching(None, opened_json, _SORTED.encode(data), code.encodings))
+    return data
+
+
+def without_digest(code: AppCode, data: object) -> object:
+    """Return data without its digest if it is sealed. Whoever repeats it must then compare the plain values."""
+    if type(data) is not dict or SEALED_MEMBER not in data or code.has_older_nodes():
+        return data
+    return {name: each for name, each in data.items() if name != "digest"}
+
+
+def sealed_digest(code: AppCode, use: SecretUse | None, digest: bytes) -> bytes:
+    """Return a digest as the call with this `use` must store it."""
+    key = sealing_key(code, use) if use is not None and digest else None
+    return digest if key is None or code.has_older_nodes() else key.sealed(msgspec.json.encode(digest))
+
+
+def opened_digest(code: AppCode, stored: bytes) -> bytes:
+    """Undo `sealed_digest`. Raises EncodingError."""
+    if not is_sealed(stored):
+        return stored
+    return msgspec.json.decode(watching(None, opened_json, stored, code.encodings), type=bytes)
 
 
 @contextmanager

@@ -19,6 +19,7 @@ from typing import Any, Final, NamedTuple, cast
 import msgspec
 
 from ropewalk.app.callables.calls.functions import Backend, Options, request_id_for
+from ropewalk.app.callables.calls.secret_copies import opened_data
 from ropewalk.app.callables.calls.stand_ins import SimulatedFailure
 from ropewalk.app.callables.frameworks.django_connections import sharing_transactions
 from ropewalk.app.callables.jobs import Job, QueuedFunction, encode_refusal, outcome_in, step_result
@@ -48,6 +49,7 @@ from ropewalk.coordination.jobs.schedules import next_due_ns, plan
 from ropewalk.coordination.jobs.worker import CONCURRENCY, definition_of, failure_of, rejection_of, report_of
 from ropewalk.coordination.workflows import repeated_starts
 from ropewalk.coordination.workflows.activation import activate
+from ropewalk.coordination.workflows.client import may_be_repeat, reply_to_repeat
 from ropewalk.coordination.workflows.dropped_runs import UNDER_WAY, change_for
 from ropewalk.coordination.workflows.journal_port import DirectJournal
 from ropewalk.coordination.workflows.messages import (
@@ -189,21 +191,28 @@ class InlineWorker:
         if isinstance(call, ListCall):
             keyed = (run for run in self._runs(query_of(call)) if run.key is not None)
             return page_reply(call, keyed)
-        command = workflow.command_of(call, options)
+        command = workflow.outside_command(call, options)
         if isinstance(command, Answer) and not workflow.has_run(self._summary(command.id)):
             return workflow.unknown_reply()
         if isinstance(command, Answer) and command.name in workflow.terms().queued:
             # Only its request id tells a resent signal from an equal one.
             written = self._journal.write(encode_message(command), request_id_for(options))
             if not written:
-                return KEY_REUSED
+                summary = self._reply_to_repeat(workflow, command)
+                return KEY_REUSED if summary is None else command_reply(command, summary)
             return command_reply(command, msgspec.msgpack.decode(written, type=Summary | Refused))
         reply = self._write_journal(command)
         if isinstance(reply, Refused) and isinstance(command, Start):
             query = GetRun(command.id, with_first_input=True)
             view = msgspec.msgpack.decode(self._journal.read(encode_message(query)), type=View | None)
-            reply = None if workflow.is_started_by(view, command) else reply
+            reply = workflow.reply_to_start(view, command, reply)
+        elif isinstance(reply, Refused) and isinstance(command, Answer) and may_be_repeat(command, reply):
+            reply = self._reply_to_repeat(workflow, command) or reply
         return command_reply(command, reply)
+
+    def _reply_to_repeat(self, workflow: Workflow[Any, Any], command: Answer) -> Summary | None:
+        view = msgspec.msgpack.decode(self._journal.read(encode_message(GetRun(command.id))), type=View | None)
+        return reply_to_repeat(view, command, partial(opened_data, workflow.code))
 
     def due_times_ns(self) -> list[int]:
         """Return the next due time of each schedule."""

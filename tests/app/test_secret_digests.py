@@ -1,0 +1,342 @@
+"""Which checksums of a secret the log has, and that work is still recognized without them.
+
+stored/sealed-digests.zlib has the logs of `clinic` on 2027-01-01, after `start_waiting_run`.
+"""
+
+import asyncio
+import hashlib
+from base64 import b64encode
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from types import SimpleNamespace
+from typing import Annotated
+
+import msgspec
+import pytest
+
+from ropewalk import App, Flow, Refuse, this_step
+from ropewalk.app import AppUsageError, Encoded
+from ropewalk.coordination.workflows.state import State, What
+from ropewalk.core import codec
+from ropewalk.storage.local.memory import MemoryEngine
+from tests.app.callables.test_stored_results import serving
+from tests.app.database.transactions.test_cancelled_timers import load_sample
+from tests.app.node.effects.journals import operate, settle, view
+from tests.app.test_secret_copies import DAY, OLD, SECRET, dead_letters, has_plain, new_process  # noqa: F401
+from tests.waiting import until
+
+Secret = Annotated[str, Encoded(OLD.encrypt, OLD.decrypt)]
+
+
+@dataclass
+class Visit:
+    diagnosis: Secret
+    note: str = ""
+
+
+def clinic(suffix=""):
+    app, got, digests, attempts = App("clinic"), [], [], []
+
+    @app.job(reuse="same")
+    def take(text: Secret) -> None:
+        got.append(text)
+
+    @app.job
+    def mail(text: str) -> None:
+        digests.append(this_step()._input_digest())
+        got.append(text)
+
+    @app.command
+    def record(text: str) -> None:
+        got.append(text)
+
+    @app.command(internal=True)
+    def remind(text: str) -> None:
+        got.append(text)
+
+    @app.job
+    async def report(text: Secret) -> None:
+        await record.using(key=this_step().key).call(text)
+        attempts.append(text)
+        if len(attempts) == 1:
+            raise ConnectionError
+
+    def measure(visit: object) -> int:
+        got.append(getattr(visit, "diagnosis", visit))
+        return 1
+
+    def pad(text: str) -> None:
+        got.extend(text.split())
+
+    def fetch() -> Secret:
+        # As a constant, it would be in the checksum of the code.
+        return "".join(reversed("eniargim"))
+
+    def load() -> Visit:
+        return Visit(fetch())
+
+    @app.workflow
+    async def pass_on(flow: Flow, text: str) -> None:
+        await flow.do(mail, text)
+
+    @app.workflow(reuse="same")
+    async def treat(flow: Flow, text: Secret, place: str = "") -> None:
+        match place:
+            case "plain step":
+                await flow.do(measure, text + suffix)
+            case "step without a result":
+                await flow.do(pad, text + suffix)
+            case "step with an empty field":
+                await flow.do(measure, Visit(text))
+            case "job step":
+                await flow.do(mail, text)
+            case "declared job step":
+                await flow.do(take, text)
+            case "command step":
+                await flow.do(record, text)
+            case "internal step":
+                await flow.do(remind, text)
+            case "child":
+                await flow.do(pass_on, text)
+            case "undo":
+                await flow.do(len, text, undo=mail)
+                raise Refuse("not_covered", "No.")
+            case "continuation":
+                flow.continue_as_new(text)
+            case "parallel step with a key":
+                await asyncio.gather(flow.do(pad, "", key="a"), flow.do(pad, text, key="b"))
+            case "parallel step":
+                await asyncio.gather(flow.do(pad, ""), flow.do(pad, text))
+        await flow.sleep(DAY)
+        if not place:
+            got.append(text)
+
+    @app.workflow(reuse="same")
+    async def admit(flow: Flow, visit: Visit) -> None:
+        await flow.do(mail, visit.diagnosis)
+
+    @app.workflow
+    async def look_up(flow: Flow, is_field: bool) -> None:
+        await flow.do(mail, (await flow.do(load)).diagnosis if is_field else await flow.do(fetch))
+
+    @app.workflow(reuse="same", queued=["next"])
+    async def listen(flow: Flow, name: str = "news", is_field: bool = False) -> None:
+        answer = await flow.wait(name, type=Visit if is_field else Secret, timeout_s=60)
+        await flow.do(measure, answer)
+        await flow.sleep(DAY)
+
+    @app.command
+    def send(place: str, text: Secret) -> None:
+        match place:
+            case "enqueued job":
+                mail.enqueue(text)
+            case "enqueued command":
+                remind.using(after=DAY).enqueue(text)
+            case "enqueued run":
+                treat.using(key="k").enqueue(text)
+            case "command's signal":
+                listen.answer(listen.enqueue(), "news", text)
+
+    return SimpleNamespace(**locals())
+
+
+STEPS = [
+    *("plain step", "step with an empty field", "job step", "declared job step", "command step", "internal step"),
+    *("child", "undo", "continuation", "parallel step with a key"),
+]
+HIDDEN = {
+    "job": lambda c: c.take.start_sync(SECRET),
+    "job's call": lambda c: c.report.start_sync(SECRET),
+    "run": lambda c: c.treat.start_sync(SECRET),
+    "keyed run": lambda c: c.treat.using(key="k").start_sync(SECRET),
+    "run with a field": lambda c: c.admit.using(key="k").start_sync(Visit(SECRET)),
+    "step's result": lambda c: c.look_up.start_sync(False),
+    "step's result with a field": lambda c: c.look_up.start_sync(True),
+    "signal": lambda c: c.listen.start_sync().answer_sync("news", SECRET),
+    "queued signal": lambda c: c.listen.start_sync("next").answer_sync("next", SECRET),
+    "signal with a field": lambda c: c.listen.start_sync("news", True).answer_sync("news", Visit(SECRET)),
+    **{place: lambda c, place=place: c.treat.start_sync(SECRET, place) for place in STEPS},
+}
+EXPOSED = {
+    "keyed job": lambda c: c.take.using(key="k").start_sync(SECRET),
+    "parallel step": lambda c: c.treat.start_sync(SECRET, "parallel step"),
+    **{
+        place: lambda c, place=place: c.send.using(key="k").call_sync(place, SECRET)
+        for place in ("enqueued job", "enqueued command", "enqueued run", "command's signal")
+    },
+}
+"""The places that docs/limitations.md names."""
+
+
+@pytest.fixture
+def confirms_guess(monkeypatch):
+    """Follow the secret through each checksum, and each checksum of one. Tell whether stored bytes have any."""
+    derived = {SECRET.encode()}
+
+    class Traced:
+        def __init__(self, data=b""):
+            self.data = bytes(data)
+
+        def update(self, piece):
+            self.data += piece
+
+        def digest(self):
+            digest = hashlib.sha256(self.data).digest()
+            if any(each in self.data for each in derived):
+                # Some are cut to seven bytes.
+                derived.update((digest[:7], digest[:7].hex().encode(), b64encode(digest[:6])))
+            return digest
+
+    monkeypatch.setattr(codec, "hashlib", SimpleNamespace(sha256=Traced))
+    return lambda stored: any(each in msgspec.msgpack.encode(stored) for each in derived)
+
+
+@pytest.mark.parametrize("place", [*HIDDEN, *EXPOSED])
+def test_the_log_has_a_checksum_of_a_secret_only_where_the_manual_says_so(place, confirms_guess, new_process):  # noqa: F811
+    c = clinic()
+    with c.app.test() as test:
+        (HIDDEN | EXPOSED)[place](c)
+        new_process()
+        test.restart()
+        test.advance(3 * DAY)
+        assert (c.got, has_plain(test), dead_letters(test)) == ([SECRET], False, 0)
+        assert confirms_guess(test._logs) == (place not in HIDDEN)
+
+
+@pytest.mark.parametrize(("hint", "make"), [(Secret, str), (Visit, Visit)], ids=["parameter", "field"])
+def test_a_keyed_command_from_an_outbox_is_recognized_by_sealed_checksums(hint, make, confirms_guess, monkeypatch):
+    monkeypatch.setattr("ropewalk.app.callables.calls.functions.run_in_test", lambda _, deliver: deliver())
+    app, got = App("clinic"), []
+
+    @app.command
+    def take(value: hint) -> None:
+        got.append(value)
+
+    with app.test() as test:
+        for _ in range(2):
+            take.using(key="k").enqueue_in(None, make(SECRET))
+        assert (got, confirms_guess(test._logs)) == ([make(SECRET)], False)
+        with pytest.raises(Refuse, match="other arguments"):
+            take.using(key="k").enqueue_in(None, make("gout"))
+
+
+def start_waiting_run(c):
+    return c.treat.using(key="k").start_sync(SECRET, "plain step")
+
+
+@pytest.mark.parametrize(("first", "second"), [(False, False), (True, False), (False, True)])
+def test_repeats_are_recognized_across_an_upgrade(first, second, confirms_guess, new_process):  # noqa: F811
+    """Each parameter says whether a node of the last release runs."""
+
+    def send(text):
+        yield lambda: c.treat.using(key="k").start_sync(text)
+        yield lambda: c.admit.using(key="k").start_sync(Visit(text))
+        yield lambda: c.listen.using(key="a").start_sync().answer_sync("news", text)
+        yield lambda: c.listen.using(key="b").start_sync("news", True).answer_sync("news", Visit(text))
+
+    c = clinic()
+    with c.app.test() as test:
+        for has_older_nodes in first, second:
+            new_process()
+            test.restart()
+            c.app.code.has_older_nodes = lambda has=has_older_nodes: has
+            for each in send(SECRET):
+                each()
+        assert confirms_guess(test._logs) == (first or second)
+        for each in send("gout"):
+            with pytest.raises(Refuse, match=r"other|already answered"):
+                each()
+        test.advance(DAY)
+        assert (c.got, view(test, "treat:k").summary.state) == ([SECRET] * 4, State.COMPLETED)
+
+
+@pytest.mark.parametrize(("text", "letters"), [(SECRET, 0), ("gout", 1)])
+def test_a_command_may_repeat_a_start_that_has_no_digest(text, letters):
+    c = clinic()
+    with c.app.test() as test:
+        c.treat.using(key="k").start_sync(SECRET)
+        c.send.call_sync("enqueued run", text)
+        test.advance(2 * DAY)
+        assert (c.got, dead_letters(test)) == ([SECRET], letters)
+
+
+def test_once_in_gets_the_same_digest_of_a_runs_input_in_both_forms():
+    c = clinic()
+    with c.app.test():
+        for has_older_nodes, text in (True, SECRET), (False, SECRET), (False, "gout"):
+            c.app.code.has_older_nodes = lambda has=has_older_nodes: has
+            c.treat.start_sync(text, "job step")
+        assert c.digests[0] == c.digests[1] != c.digests[2]
+
+
+def test_a_step_with_another_secret_is_noticed_until_it_is_accepted(confirms_guess):
+    with (old := clinic()).app.test() as test:
+        start_waiting_run(old)
+        test.restart(clinic("!").app)
+        settle(test, days=1)
+        assert "other arguments" in view(test, "treat:k").summary.stuck
+        operate(test, "treat:k", What.RETRIED, accepts=True)
+        assert (view(test, "treat:k").summary.state, confirms_guess(test._logs)) == (State.COMPLETED, False)
+
+
+def test_the_note_about_a_reworded_step_is_the_same_for_any_secret():
+    def note_for(text):
+        with (old := clinic()).app.test() as test:
+            old.treat.using(key="k").start_sync(text, "step without a result")
+            test.restart(clinic("!").app)
+            test.advance(DAY)
+            [note] = [each for each in view(test, "treat:k").journal if "goes on as recorded" in each.why]
+            return note.value
+
+    assert note_for(SECRET) == note_for("gout")
+
+
+def test_a_worker_of_the_last_release_leaves_a_run_with_sealed_digests_alone(monkeypatch):
+    with (c := clinic()).app.test() as test:
+        start_waiting_run(c)
+        with monkeypatch.context() as earlier:
+            earlier.setattr("ropewalk.app.node.background.inline_worker.ACTIVATION_FORM", 15)
+            test.advance(DAY, seconds=1)
+            assert view(test, "treat:k").summary.state is not State.COMPLETED
+        test.advance(hours=1)
+        assert view(test, "treat:k").summary.state is State.COMPLETED
+
+
+@pytest.mark.parametrize(("suffix", "state"), [("", State.COMPLETED), ("!", State.STUCK)])
+def test_a_stored_sealed_digest_is_compared(suffix, state):
+    with (c := clinic(suffix)).app.test(now=datetime(2027, 1, 1, 1, tzinfo=UTC)) as test:
+        load_sample(test, "sealed-digests.zlib")
+        start_waiting_run(c)
+        settle(test, days=1)
+        assert (view(test, "treat:k").summary.state, c.got) == (state, [])
+
+
+def test_an_operators_answer_is_sealed_and_may_be_repeated(confirms_guess):
+    """The console and the CLI use this route's function."""
+    c, sent = clinic(), [("a", SECRET), ("a", SECRET), ("b", SECRET), ("a", "gout"), ("c", "gout")]
+
+    async def main():
+        async with serving(c.app, MemoryEngine()) as http:
+            await c.listen.using(key="k").start()
+            statuses = []
+            for key, value in sent:
+                body, headers = {"name": "news", "value": value}, {"Idempotency-Key": key}
+                response = await http.post("/workflows/listen:k/answer", json=body, headers=headers)
+                statuses.append(response.status_code)
+            await until(lambda: c.got)
+            return statuses, (await http.get("/workflows/listen:k")).text
+
+    statuses, shown = asyncio.run(main())
+    assert (statuses, c.got) == ([200, 200, 200, 422, 409], [SECRET])
+    assert ("answered" in shown, confirms_guess(shown)) == (True, False)
+
+
+def test_a_wait_for_a_secret_is_refused_if_its_senders_would_not_seal_it():
+    app = App("clinic")
+
+    @app.workflow
+    async def listen(flow: Flow) -> None:
+        await flow.wait("news", type=Secret, timeout_s=60)
+
+    with app.test(), pytest.raises(AppUsageError, match="would be stored in plain text"):
+        listen.start_sync()
