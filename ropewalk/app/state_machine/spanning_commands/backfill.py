@@ -9,8 +9,6 @@ Checked by: tests/app/state_machine/spanning_commands/test_deploys.py
 
 from typing import Final, NamedTuple
 
-from msgspec.structs import replace
-
 from ropewalk.app.database.key_placement.placement import Content
 from ropewalk.app.database.key_placement.view import Pairs
 from ropewalk.app.database.rows.definitions import StoredTable
@@ -74,8 +72,8 @@ class LockedBackfill:
         time_ns: int,
         timeout_s: float,
         correction: Correction | None,
-    ) -> TableSchema:
-        """Begin or continue a step, and return the table's schema. It is the same object while the step waits."""
+    ) -> TableSchema | None:
+        """Begin or continue a step. Return the table's schema once the step has committed, and None until then."""
         if (command := self.command) is None:
             command = self.command = coordinator.leases.begin()
             command.attempt = _run(coordinator, command, table, time_ns, timeout_s, correction)
@@ -83,7 +81,7 @@ class LockedBackfill:
         if command.denial:
             self._end(coordinator, command)
             self.pause_ns = PAUSE_MAX_NS
-            return table.schema
+            return None
         while not command.missing:
             run: _StepRun = command.attempt
             if run.is_stored:
@@ -103,7 +101,7 @@ class LockedBackfill:
             else:
                 command.attempt = _run(coordinator, command, table, time_ns, timeout_s, correction)
         self.pause_ns = min(PAUSE_MAX_NS, 1_000_000 + (time_ns - self._began_ns) // 4)
-        return table.schema
+        return None
 
     def _end(self, coordinator: LockCoordinator, command: WaitingCommand) -> None:
         coordinator.leases.end(command)
@@ -140,7 +138,7 @@ def _run(
         )
     else:
         correction.write(table, store)
-        after = replace(table.schema)
+        after = table.schema
     # A step reads each remote key that it writes.
     if is_first and not (is_replicated or view.remote_reads) and coordinator.is_unhindered(view, store.writes):
         coordinator.store.writes.update(store.writes)

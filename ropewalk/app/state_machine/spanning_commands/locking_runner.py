@@ -199,9 +199,9 @@ class LockingRunner:
         else:
             table = StoredTable(record.code.tables[name], schema.tables[name])
             after = backfill.step(coordinator, table, record.time_ns, record.timeout_s, correction)
-            if correction and after is not table.schema:
+            if after is not None and correction is not None:
                 self._comparison.end_spread()
-            elif after is not table.schema:
+            elif after is not None:
                 schema = replace(schema, tables=schema.tables | {name: after})
             record.pause_ns = backfill.pause_ns
         report = report_of(schema, record.code, record.place)
