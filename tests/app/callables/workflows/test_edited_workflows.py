@@ -189,6 +189,15 @@ def test_a_later_step_gets_the_new_arguments_of_a_finished_one_only_if_that_is_a
     assert (shop.run.state, shop.effects) == (State.COMPLETED, ["v1/7.pdf", "v2/7.pdf"])
 
 
+@pytest.mark.parametrize(("guard", "published"), [("", "/v2/7.pdf"), (" if flow.version > 1 else OLD", "/v1/7.pdf")])
+def test_a_step_that_has_not_begun_gets_the_arguments_that_todays_code_derives(shop, guard, published):
+    body = f"path = PATH{guard}; await flow.do(mail, path); {WEEK}; await flow.do(letter, '/' + path)"
+    shop.deploy(body, "PATH = OLD = 'v1/7.pdf'")
+    shop.deploy(body, "PATH, OLD = 'v2/7.pdf', 'v1/7.pdf'", days=7)
+    assert (shop.run.state, shop.effects) == (State.COMPLETED, ["v1/7.pdf", published])
+    assert any(map(is_acceptance, view(shop.test, "trial:7").journal)) == (not guard)
+
+
 @pytest.mark.parametrize(
     ("old", "new", "state"),
     [
