@@ -2,6 +2,7 @@
 
 import dataclasses
 import random
+from contextlib import nullcontext
 from copy import deepcopy
 from decimal import Decimal
 from functools import cached_property, partial
@@ -449,6 +450,109 @@ def test_a_field_is_never_derived_from_a_discarded_change_of_another(style):
         with pytest.raises(Refuse, match=r"derives `total` from `price`"):
             do(items=[1])
         assert (read().price, read().total) == (105, 105)
+
+
+@pytest.mark.parametrize("style", [each for each in STYLES if each != "before"])
+@pytest.mark.parametrize("derived", [["url"], ["url", "slug"]], ids=str)
+def test_a_field_is_never_derived_from_a_discarded_value_that_replaces_another(style, derived):
+    def hook(row):
+        row.slug = row.title.lower()
+        row.url = "/p/" + row.slug
+
+    cls, make = styled(style, {"id": int, "title": str, "slug": str, "url": str, "items": list[int]}, hook)
+    with table_of(cls, derived=derived) as (table, do, read):
+        do(lambda: table.add(make(id=1, title="A", slug="", url="", items=[])))
+        do(items=[1])
+        if "slug" in derived:
+            do(title="B")
+            assert (read().slug, read().url) == ("b", "/p/b")
+        else:
+            with pytest.raises(Refuse, match=r"derives `url` from .*`slug`.* add 'slug' to `derived=`"):
+                do(title="B")
+            assert (read().slug, read().url) == ("a", "/p/a")
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_no_field_of_an_argument_is_derived_from_a_discarded_value(kind):
+    def hook(row):
+        row.slug = row.title.lower()
+        row.url = f"/{row.id}/{row.slug}"
+
+    hints = {"id": int, "title": str, "slug": str, "url": str, "tags": list[str]}
+    app, post_type = App("blog"), class_of(kind, "Post", hints, hook)
+    posts = app.table(post_type, derived=["url"])
+
+    @app.command
+    def save(post: post_type) -> None:
+        posts.put(post)
+
+    with app.test() as test:
+        (post := post_type(id=1, title="A", slug="", url="", tags=[])).title = "B"
+        save.call_sync(post)
+        post.id = 2
+        with pytest.raises(Refuse, match="derives `url` from `slug`"):
+            save.call_sync(post)
+        assert [(each.slug, each.url) for each in test.rows(posts)] == [("a", "/1/a")]
+
+
+def test_a_validator_of_the_input_derives_no_field_from_a_discarded_value():
+    class Post(BaseModel):
+        id: int = 1
+        title: str
+        slug: str
+        url: str
+
+        @model_validator(mode="before")
+        @classmethod
+        def fill(cls, fields):
+            fields["slug"] = fields["title"].lower()
+            return fields | {"url": "/p/" + fields["slug"]}
+
+    with table_of(Post, derived=["url"]) as (table, do, _):
+        do(lambda: table.add(Post(title="A")))
+        with pytest.raises(Refuse, match="derives `url` from `slug`"):
+            do(title="B")
+
+
+@pytest.mark.parametrize("is_set_once", [True, False])
+def test_a_frozen_rows_methods_derive_no_field_from_a_discarded_time(is_set_once):
+    @dataclasses.dataclass(frozen=True, slots=True)
+    class Trial:
+        id: int
+        days: list[int]
+        began: int = 0
+        ends: int = 0
+
+        def __post_init__(self):
+            self.begin()
+            object.__setattr__(self, "ends", self.end)
+
+        def begin(self):
+            object.__setattr__(self, "began", (is_set_once and self.began) or next(clock))
+
+        @property
+        def end(self):
+            return self.began + sum(self.days)
+
+    clock = count(100)
+    with table_of(Trial, derived=["ends"]) as (table, do, read):
+        do(lambda: table.add(Trial(1, [7])))
+        with nullcontext() if is_set_once else pytest.raises(Refuse, match=r"derives `ends` from .*`began`"):
+            do(lambda: table[1].days.append(23))
+        assert read().ends - read().began == sum(read().days) == (30 if is_set_once else 7)
+
+
+@pytest.mark.parametrize("style", STYLES)
+def test_a_field_that_is_set_once_does_not_stop_one_that_is_derived_from_the_same_input(style):
+    def hook(row):
+        row.borrowed = row.owed
+        row.label = f"{type(row).__name__} of {row.owed}"
+
+    cls, make = styled(style, {"id": int, "owed": int, "borrowed": int, "label": str, "items": list[int]}, hook)
+    with table_of(cls, derived=["label"]) as (table, do, read):
+        do(lambda: table.add(make(id=1, owed=9, borrowed=0, label="", items=[])))
+        do(owed=4)
+        assert (read().borrowed, read().label[-4:]) == (9, "of 4")
 
 
 def test_a_discarded_assignment_does_not_stop_fields_that_are_derived_from_others():

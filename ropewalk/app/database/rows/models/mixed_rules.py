@@ -9,6 +9,7 @@ Checked by: tests/app/database/rows/test_row_rules.py
 import sys
 from contextlib import suppress
 from dataclasses import make_dataclass
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -16,7 +17,15 @@ import msgspec
 from ropewalk.app.database.rows.models.classes import RowClass, is_pydantic
 from ropewalk.app.database.rows.models.forms import same
 from ropewalk.app.database.rows.models.origins import Origins, Values, copied, items_in, predecessor_of, was_read
-from ropewalk.app.database.rows.models.rules import PydanticRules, Rules, Selection, Stage, Unchanged, shallow_type
+from ropewalk.app.database.rows.models.rules import (
+    PydanticRules,
+    Rules,
+    Selection,
+    Stage,
+    TwinStage,
+    Unchanged,
+    shallow_type,
+)
 
 _SWEEP_MIN: Final = 16
 
@@ -63,10 +72,10 @@ class MixedRules(Rules):
         twin = self._twin.run(values, self._for_twin(values, selected))
         return self.row_class.initialized(self._twin.row_class.values(twin))
 
-    def run_stages(self, values: Values, fields: Stage, build: Stage) -> Any:
+    def run_stages(self, values: Values, fields: Stage, build: Stage, build_twin: TwinStage = RowClass.build) -> Any:
         """Do as `run`, with `fields` in place of the field validators, and `build` in place of the post-init."""
         twin = self._twin.row_class
-        return build(twin.values(self._twin.run_stages(values, fields, twin.build)))
+        return build(twin.values(self._twin.run_stages(values, fields, partial(build_twin, twin))))
 
     def run_fields(self, values: Values, selected: Selection) -> Values:
         """Return the fields after validating the selected ones, without the hooks."""

@@ -44,6 +44,8 @@ Selection = Mapping[str, list[Any] | Unchanged]
 """The fields to validate, each with those items of its list, set or dict that are known to be valid."""
 
 Stage = Callable[[Values], Any]
+TwinStage = Callable[[RowClass, Values], Any]
+"""Builds the model on which the model validators of a struct or dataclass run: see `mixed_rules`."""
 
 _STAGES: Final[ContextVar[tuple[Stage, Stage]]] = ContextVar("ropewalk_validation_stages")
 _SELECTED: Final[ContextVar[Selection]] = ContextVar("ropewalk_validated_fields")
@@ -89,8 +91,9 @@ class Rules:
         """Return a new row, after validating the selected fields and running the hooks."""
         return self.row_class.initialized(self.run_fields(values, selected))
 
-    def run_stages(self, values: Values, fields: Stage, build: Stage) -> Any:
+    def run_stages(self, values: Values, fields: Stage, build: Stage, build_twin: TwinStage = RowClass.build) -> Any:
         """Do as `run`, with `fields` in place of the field validators, and `build` in place of the post-init."""
+        del build_twin
         return build(copied(fields(values)))
 
     def run_fields(self, values: dict[str, Any], selected: Selection) -> dict[str, Any]:
@@ -204,8 +207,9 @@ class PydanticRules(Rules):
                 self.check_foreign(name, getattr(row, name))
         return row
 
-    def run_stages(self, values: Values, fields: Stage, build: Stage) -> Any:
+    def run_stages(self, values: Values, fields: Stage, build: Stage, build_twin: TwinStage = RowClass.build) -> Any:
         """Do as `run`, with `fields` in place of the field validators, and `build` in place of the post-init."""
+        del build_twin
         selected, stages = _SELECTED.set({}), _STAGES.set((fields, build))
         try:
             return self._staged_validator.validate_python(self._input(values))

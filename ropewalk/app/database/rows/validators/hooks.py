@@ -11,8 +11,8 @@ listed fields is stored, and all else is discarded. `__init__` runs only when th
 
 Promise:    a hook never replaces a value that the command has given to an unlisted field: the change is refused,
             unless the field has `init=False` and no default, so that the hook has only given it its first value.
-            It is refused too if a listed field depends on an unlisted one that each run changes further.
-Not given:  noticing that a listed field comes from a discarded value which replaces the stored one, as a time does.
+            It is refused too if a listed field comes from a value that a hook has given to an unlisted one.
+Not given:  a relation between two fields that the hooks each compute from a third, unless both are listed.
 Checked by: tests/app/database/rows/test_derived.py, tests/app/database/rows/test_undeclared_hooks.py
 """
 
@@ -39,6 +39,7 @@ from ropewalk.app.database.rows.models.origins import (
 from ropewalk.app.database.rows.models.rules import located
 from ropewalk.app.database.rows.serialization.records import Forms, RecordForm
 from ropewalk.app.database.rows.validators.field_validators import FieldChange, converted, differing, with_deferred
+from ropewalk.app.database.rows.validators.pinned_fields import pinned_run
 from ropewalk.app.database.rows.validators.validation import Changes, HookRule
 
 USE_FIELD_VALIDATORS: Final = "Hashing and escaping belong in field validators, which run once for each new value"
@@ -48,7 +49,7 @@ class DeclaredHooks(HookRule):
     """The hooks of a row with these `derived` fields, or of an object that is nested in its field `outer`."""
 
     refuses_drift = True
-    """False if the rule keeps the value of a listed field that each run would change."""
+    """False if the rule keeps the value of a listed field that only a discarded assignment would change."""
 
     def __init__(self, derived: Collection[str], outer: str = "") -> None:
         self._derived, self._outer, self.is_nested = derived, outer, bool(outer)
@@ -163,6 +164,16 @@ def _unstable(form: RecordForm, values: Values, derived: Values) -> set[str]:
     return differing(derived, _second_run(form, values) if derived else {})
 
 
+def _dependents(form: RecordForm, values: Values, derived: Values, sources: frozenset[str]) -> Values:
+    """Return the other values that `derived` fields would get if the hooks could not assign the `sources`."""
+    pinned = pinned_run(form.rules, values, sources) if derived else {}
+    if not (suspects := differing(derived, pinned) & pinned.keys()):
+        return {}
+    # Only the pinning may explain a difference, and not the proxy or a clock.
+    free, again = (pinned_run(form.rules, values, each) for each in (frozenset(), sources))
+    return {name: pinned[name] for name in (suspects & differing(free, pinned)) - differing(pinned, again)}
+
+
 def _second_run(form: RecordForm, values: Values) -> Values:
     """Return the fields after another run of the hooks, without field validators, or none if that fails."""
     with suppress(Exception):
@@ -217,29 +228,32 @@ class _HookRun:
         # A `wrap` validator may skip the inner stages.
         valid = self._after_field_validators(self._values) if self._valid is None else self._valid
         result = self._merged(valid, form.row_class.values(row), keeps_all=self._lacks_validators)
-        if self._discarded and self._rule.refuses_drift and not self._is_upgraded:
-            self._check_drift(valid, result)
+        if self._discarded and not self._is_upgraded:
+            result |= self._without_drift(valid, result)
         for name in sorted(differing(result, valid) & form.fields.keys() - form.rules.custom):
             result[name] = form.rules.check(name, converted(self._forms, form, name, result[name]))
         for name in sorted(differing(result, valid)):
             self._check_nested(name, valid.get(name), result[name])
         return result
 
-    def _check_drift(self, valid: Values, result: Values) -> None:
-        """Raise ValueError if a derived field would differ had the discarded assignments been stored earlier."""
+    def _without_drift(self, valid: Values, result: Values) -> Values:
+        """Return the derived fields that come from a discarded value, and keep theirs. Else raise ValueError."""
         form, may_assign = self._form, self._rule.may_assign
         derived = {name: result[name] for name in differing(result, self._values) if may_assign(name)}
         given = self._values | {name: each for name, each in valid.items() if not may_assign(name)}
-        if not (drifting := _unstable(form, given | self._discarded, derived)):
-            return
-        # A timestamp or a random value differs in any case.
-        if drifting := drifting - _unstable(form, given, derived):
-            sources = " or ".join(f"`{name}`" for name in sorted(self._discarded))
+        dependents = _dependents(form, given, derived, frozenset(self._discarded))
+        drifting = {*dependents} if self._rule.refuses_drift else differing(dependents, given)
+        if self._rule.refuses_drift and (growing := _unstable(form, given | self._discarded, derived)):
+            # A timestamp or a random value differs in any case.
+            drifting |= growing - _unstable(form, given, derived)
+        if drifting:
+            sources, names = (" or ".join(map(each.format, sorted(self._discarded))) for each in ("`{}`", "'{}'"))
             raise ValueError(
-                f"A hook of {form.name} derives `{min(drifting)}` from {sources}, which it changes at each run, "
-                "though `derived=` doesn't list it. Make that change in a field validator, which runs once for each "
-                "new value, or list the field"
+                f"A hook of {form.name} derives `{min(drifting)}` from {sources}, whose new value is discarded. If "
+                f"hooks should set it at every change, add {names} to `derived=`. Otherwise set it only while it is "
+                "empty, or in a field validator, which runs once for each new value"
             )
+        return dependents
 
     def _check_nested(self, name: str, before: Any, after: Any) -> None:
         """Raise ValueError if the hooks have broken a bound of an object inside a field."""
