@@ -12,7 +12,7 @@ import pytest
 from pydantic import create_model
 
 from ropewalk import App, Flow
-from ropewalk.app.database.store.schema import TableReport, TableSchema
+from ropewalk.app.database.store.schema import TableReport, TableSchema, Unnormalized
 from ropewalk.coordination.jobs.releases import Releases
 from ropewalk.coordination.workflows.state import State
 from ropewalk.coordination.workflows.timeline import is_acceptance
@@ -66,6 +66,12 @@ def test_the_stored_sample_of_a_serializer_refuses_another_form():
     other, message = desk(public(2_246_822_519)), "`number` of Customer is stored as its serializer's output"
     with other.app.test(now=START + timedelta(hours=1)) as test, pytest.raises(Rejected, match=message):
         load_sample(test, SAMPLE)
+
+
+def test_the_stored_rows_that_validators_would_change_keep_their_names():
+    table = b"\x84\xa6number\x01\xa3key\x90\xa6fields\x80\xacunnormalized"
+    table += b"\x82\xa6reason\xa1r\xaaduplicates\x91\xc4\x01a"
+    assert msgspec.msgpack.decode(table, type=TableSchema).unnormalized == Unnormalized("r", [b"a"])
 
 
 def test_the_stored_checksums_of_programs_and_the_withheld_queues_keep_their_names():

@@ -10,6 +10,9 @@ in the leader's memory, and the next leader begins again.
     a page that exceeds its time limit                  tries it again, and after three times rebuilds the index
     none                                                admits the writes that a changed `behavior` has held
 
+The validators of a unique field decide its entries too. So another scan looks for the rows whose values they would
+change. The schema names the first, and reserves the changed values until a later scan no longer finds them.
+
 Promise:    a row and its entries are compared at one moment, and an index without a difference stays as it is.
 Not given:  right lookups before the scans have reached a difference.
 Checked by: tests/app/state_machine/deploys/test_index_comparison.py
@@ -32,7 +35,14 @@ from ropewalk.app.database.rows.codec import MARK
 from ropewalk.app.database.rows.definitions import IndexDefinition, StoredIndex, StoredTable, TableDefinition
 from ropewalk.app.database.store.keys import END, encode_key
 from ropewalk.app.database.store.overlay import Overlay
-from ropewalk.app.database.store.schema import PREFIX_BYTES, IndexSchema, Schema, prefix_of
+from ropewalk.app.database.store.schema import (
+    PREFIX_BYTES,
+    IndexSchema,
+    Schema,
+    Unnormalized,
+    prefix_of,
+    value_checksum,
+)
 from ropewalk.app.database.transactions.expired_rows import is_hidden
 from ropewalk.app.database.transactions.transaction import Transaction, ready_index
 from ropewalk.app.state_machine.deploys.release_name import installation_checksum
@@ -46,13 +56,17 @@ _PAGE_ROWS: Final = 128
 _TIMEOUTS_MAX: Final = 3
 """So many timeouts of one page in a row are no stall of the process. The build then names the row that hangs."""
 
+_RESERVED_MAX: Final = 2 * 50
+"""Checksums of one table's `Unnormalized` in a partition, two for each value. All partitions store them."""
+
 _UNREADABLE: Final = object()
 
 
 class IndexScan(msgspec.Struct, frozen=True):
     """The rest of a scan from `start` on, over one partition's rows, or else its entries in the index `number`.
 
-    A page begins no further row after `step_s`, unless that is None.
+    Without an `index`, it tries the validators of the table `number`. A page begins no further row after `step_s`,
+    unless that is None.
     """
 
     table: str
@@ -73,6 +87,7 @@ class ComparedPage(msgspec.Struct, frozen=True):
     next: bytes | None = None
     has_failed: bool = False
     has_timed_out: bool = False
+    unnormalized: Unnormalized | None = None
 
 
 class Correction:
@@ -120,12 +135,17 @@ class IndexComparison:
         self._verified: set[int] = set()
         self._local, self._spread = deque[Correction](), deque[Correction]()
         self._timeouts = Counter[IndexScan]()
+        self._found: dict[str, Unnormalized | None] = {}
+        """By table: the rows that the scan of its validators has found so far."""
+        self._unnormalized: dict[str, Unnormalized | None] = {}
+        """By table: the next value of `TableSchema.unnormalized`."""
 
     def begin(self, schema: Schema) -> None:
-        """Begin the scans of all stored indexes that this code computes."""
+        """Begin the scans of all stored indexes that this code computes, and of its unique fields' validators."""
         self.has_begun, self.must_repeat = True, False
         self._verified.clear()
         self._timeouts.clear()
+        self._found.clear()
         self.scans = deque(
             IndexScan(name, index.name, stored.number, is_over_rows)
             for name, table in self._code.tables.items()
@@ -133,10 +153,16 @@ class IndexComparison:
             if index.is_computed and name in schema.tables and (stored := schema.tables[name].indexes.get(index.name))
             for is_over_rows in (True, False)
         )
+        self.scans += [
+            IndexScan(name, "", schema.tables[name].number, is_over_rows=True)
+            for name, table in self._code.tables.items()
+            if name in schema.tables and table.compared_fields
+        ]
 
     def forget_results(self) -> None:
         """Drop the results of an earlier term. Another leader's code may have changed the entries since."""
         self._stale, self._local, self._spread, self.has_results = set(), deque(), deque(), False
+        self._unnormalized.clear()
 
     def repeat(self) -> None:
         """Ask for new scans, since another partition's last leader may have written entries with other code."""
@@ -152,6 +178,9 @@ class IndexComparison:
         """Return the scan whose turn it is, if any index is ready. They alternate, so that each begins at once."""
         for _ in range(len(self.scans)):
             scan = self.scans.popleft()
+            if not scan.index:
+                self.scans.append(scan)
+                return scan
             index = _stored_index(schema, scan)
             # A new build has only entries of this code.
             if index is not None and scan.number not in self._stale:
@@ -162,13 +191,17 @@ class IndexComparison:
 
     def take(self, scan: IndexScan, page: ComparedPage, schema: Schema, place: PartitionId) -> None:
         """Note the result of a scan's page, unless the scans have begun again meanwhile."""
-        if scan not in self.scans or (index := _stored_index(schema, scan)) is None:
+        if scan not in self.scans:
             return
         if page.has_timed_out:
             self._timeouts[scan] += 1
             if self._timeouts[scan] < _TIMEOUTS_MAX:
                 return
         self.scans.remove(scan)
+        if not scan.index:
+            self._take_unnormalized(scan, page, schema)
+        if (index := _stored_index(schema, scan)) is None:
+            return
         table = self._code.tables[scan.table]
         [definition] = [each for each in table.indexes if each.name == scan.index]
         if page.has_failed or page.has_timed_out or (page.differences and not self._may_correct(definition, index)):
@@ -181,7 +214,20 @@ class IndexComparison:
                 self.scans.append(replace(scan, start=page.next))
             elif index.is_unverified and all(each.number != scan.number for each in self.scans):
                 self._verified.add(scan.number)
-        self.has_results = bool(self._stale or self._verified or self._local or self._spread)
+        self.has_results = bool(self._stale or self._verified or self._local or self._spread or self._unnormalized)
+
+    def _take_unnormalized(self, scan: IndexScan, page: ComparedPage, schema: Schema) -> None:
+        stored = schema.tables[scan.table].unnormalized if scan.table in schema.tables else None
+        if page.has_timed_out:
+            reason = f"The validators of the unique fields of {scan.table} exceed the time limit on a stored row."
+            page = ComparedPage(unnormalized=Unnormalized(reason))
+        found = self._found[scan.table] = _joined(self._found.get(scan.table), page.unnormalized)
+        if page.next is not None:
+            self.scans.append(replace(scan, start=page.next))
+            # The values of the last scan stay reserved until this one has ended.
+            found = _joined(stored, found) if page.unnormalized else stored
+        if found != stored or (page.next is None and scan.table in self._unnormalized):
+            self._unnormalized[scan.table], self.has_results = found, True
 
     def _may_correct(self, index: IndexDefinition, stored: IndexSchema) -> bool:
         return index.where is not None and stored.rebuilt_under == installation_checksum(self._code)
@@ -221,10 +267,15 @@ class IndexComparison:
                 elif each.number in self._verified and each.is_unverified:
                     indexes[index] = replace(each, is_unverified=False)
                     pending.add(each.number)
-            tables[name] = replace(table, indexes=indexes)
+            unnormalized = self._unnormalized.get(name, table.unnormalized)
+            if unnormalized != table.unnormalized:
+                pending.add(table.number)
+            tables[name] = replace(table, indexes=indexes, unnormalized=unnormalized)
         # A result stays until the schema shows it, since its record may be discarded.
         self._stale &= pending
         self._verified &= pending
+        waiting = {name for name, table in tables.items() if table.number in pending}
+        self._unnormalized = {name: each for name, each in self._unnormalized.items() if name in waiting}
         self.has_results = bool(pending or self._local or self._spread)
         return replace(schema, tables=tables) if pending else schema
 
@@ -233,6 +284,12 @@ def _stored_index(schema: Schema, scan: IndexScan) -> IndexSchema | None:
     table = schema.tables.get(scan.table)
     index = table.indexes.get(scan.index) if table else None
     return index if index and index.number == scan.number else None
+
+
+def _joined(first: Unnormalized | None, second: Unnormalized | None) -> Unnormalized | None:
+    if first is None or second is None:
+        return first or second
+    return replace(first, duplicates=[*dict.fromkeys(first.duplicates + second.duplicates)][:_RESERVED_MAX])
 
 
 class ComparisonQuery:
@@ -249,19 +306,53 @@ class ComparisonQuery:
 def compare_page(transaction: Transaction, scan: IndexScan) -> ComparedPage:
     """Compare a scan's next page in a query's transaction. Raises Deferred if it needs what is not ready."""
     table = next(each for each in transaction.tables.values() if each.definition.name == scan.table)
+    if not scan.index:
+        page = _page_of(transaction, table.prefix, scan)
+        count, unnormalized = _unnormalized_rows(transaction, table, page, scan.step_s or inf)
+        return ComparedPage(next=_start_after(page, count), unnormalized=unnormalized)
     index = ready_index(table, next(each for each in table.definition.indexes if each.name == scan.index))
     if index.prefix != prefix_of(scan.number):
         return ComparedPage()
-    prefix, view = table.prefix if scan.is_over_rows else index.prefix, transaction.view
-    keys = Scan(prefix + scan.start, prefix + END, _PAGE_ROWS, reverse=False)
-    page = keys.read(transaction.store) if view is None else view.page_in(view.placement.own, keys)
+    page = _page_of(transaction, table.prefix if scan.is_over_rows else index.prefix, scan)
     compare = _missing_entries if scan.is_over_rows else _superfluous_entries
     count, differences = compare(transaction, table, index, page, scan.step_s or inf)
     # A unique value of an expired row may have passed to another row.
     differences = [(entry, key) for entry, key in differences if not is_hidden(transaction, table, key)]
-    is_last = count == len(page) < _PAGE_ROWS
-    start = None if is_last else page[count - 1][0][PREFIX_BYTES:] + b"\0"
-    return ComparedPage(differences, start, has_failed=any(not entry for entry, _ in differences))
+    return ComparedPage(differences, _start_after(page, count), has_failed=any(not entry for entry, _ in differences))
+
+
+def _page_of(transaction: Transaction, prefix: bytes, scan: IndexScan) -> Pairs:
+    keys, view = Scan(prefix + scan.start, prefix + END, _PAGE_ROWS, reverse=False), transaction.view
+    return keys.read(transaction.store) if view is None else view.page_in(view.placement.own, keys)
+
+
+def _start_after(page: Pairs, count: int) -> bytes | None:
+    """Return where a scan goes on after the first rows of a page, or None at its end."""
+    return None if count == len(page) < _PAGE_ROWS else page[count - 1][0][PREFIX_BYTES:] + b"\0"
+
+
+def _unnormalized_rows(
+    transaction: Transaction, table: StoredTable, rows: Pairs, step_s: float
+) -> tuple[int, Unnormalized | None]:
+    """Return how many rows were tried, and those whose unique fields the validators would change."""
+    names, unique = table.definition.compared_fields, [each for each in table.indexes if each.definition.is_unique]
+    count, found = 0, None
+    for stored_key, stored in _for_a_time(rows, step_s):
+        key, count = stored_key[PREFIX_BYTES:], count + 1
+        if (row := _row_of(table, key, stored)) is _UNREADABLE:
+            continue
+        normal, changed = row, []
+        for name in names:
+            if (after := table.codec.renormalized(normal, name, skips_default=True)) is not None:
+                normal = after
+                changed.append(name)
+        if changed and not is_hidden(transaction, table, key):
+            old, new = (
+                {one for index in unique for one in _entries_of(index, each, key) or ()} for each in (row, normal)
+            )
+            reserved = [value_checksum(each) for entry in sorted(new - old) for each in (entry, entry + key)]
+            found = _joined(found, Unnormalized(table.describe_unnormalized(stored, changed[0]), reserved))
+    return count, found
 
 
 def _missing_entries(

@@ -90,14 +90,15 @@ def report_of(schema: Schema, code: Registry, place: PartitionId) -> SchemaRepor
         for name, table in schema.tables.items()
         if name in code.tables
     }
-    has_work = any(each.has_backfill or any(each.epochs.values()) for each in tables.values())
+    has_work = any(each.has_backfill or each.duplicates or any(each.epochs.values()) for each in tables.values())
     if schema.reports or has_work or (tables and len(schema.history) > 1):
         return SchemaReport(place.partitions, code.schema_version.id, tables)
     return None
 
 
 def _own_duplicates(table: TableSchema) -> list[bytes]:
-    return [value for each in (table.backfill.obstacles if table.backfill else ()) for value in each.duplicates]
+    values = [value for each in (table.backfill.obstacles if table.backfill else ()) for value in each.duplicates]
+    return values + table.unnormalized.duplicates if table.unnormalized else values
 
 
 def _with_duplicates(schema: Schema, others: Sequence[SchemaReport]) -> Schema:

@@ -15,7 +15,7 @@ from ropewalk import App, Refuse
 from ropewalk.app.database.messages import value_in
 from ropewalk.app.node.background import index_scans
 from ropewalk.app.state_machine import machine as machines
-from ropewalk.app.state_machine.deploys import index_comparison
+from ropewalk.app.state_machine.deploys import deploy_checks, index_comparison
 from ropewalk.core.machine import Request
 from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.host.tasks import open_tasks
@@ -333,16 +333,85 @@ firms.unique("name")
 @app.command
 def add(id: int, name: str) -> None:
     firms.add(Firm(id=id, name=name))
+
+@app.command
+def rename(id: int, name: str) -> None:
+    firms[id].name = name
 """
+
+ALIASES = "ALIASES = {$}\ndef canonical(name): return ALIASES.get(name, name)"
 
 
 def test_an_unseen_edit_of_a_unique_fields_validator_is_refused_if_it_would_admit_a_duplicate(deploy):
-    helper = "ALIASES = {$}\ndef canonical(name): return ALIASES.get(name, name)"
-    with (old := deploy(helper.replace("$", ""), ACCOUNTS)).app.test() as test:
+    with (old := deploy(ALIASES.replace("$", ""), ACCOUNTS)).app.test() as test:
         fill(old)
-        test.restart(deploy(helper.replace("$", "'nut': 'Nut'"), ACCOUNTS).app)
+        test.restart(deploy(ALIASES.replace("$", "'nut': 'Nut'"), ACCOUNTS).app)
         with pytest.raises(Rejected, match="would change its value in the row 2"):
-            test.restart(deploy(helper.replace("$", "'bolt': 'Bolt'"), ACCOUNTS).app)
+            test.restart(deploy(ALIASES.replace("$", "'bolt': 'Bolt'"), ACCOUNTS).app)
+
+
+def warnings_of(test):
+    return " ".join(text for each in test._machines for text in each.warnings)
+
+
+@pytest.fixture
+def unsampled(monkeypatch):
+    """A deploy's check that misses all rows, as it misses the middle of a large table."""
+    monkeypatch.setattr(deploy_checks, "_rows_at_ends", lambda *_: {})
+
+
+@pytest.mark.usefixtures("unsampled")
+@pytest.mark.parametrize("partitions", [1, 3])
+def test_a_value_stays_taken_if_an_edited_validator_gives_it_for_a_row_beyond_the_sample(deploy, partitions):
+    with (old := deploy(ALIASES.replace("$", ""), ACCOUNTS)).app.test(partitions=partitions) as test:
+        fill(old)
+        test.restart((new := deploy(ALIASES.replace("$", "'bolt': 'Bolt'"), ACCOUNTS)).app)
+        for _ in range(2):
+            for number in range(10, 16):
+                with pytest.raises(Refuse, match="has this value in the unique index"):
+                    new.add.call_sync(number, "bolt")
+            assert "would change its value in the row 2" in warnings_of(test)
+            test.restart()
+        new.add.call_sync(20, "nut")
+        new.rename.call_sync(2, "Bolt")
+        test.restart()
+        new.rename.call_sync(2, "screw")
+        new.add.call_sync(21, "bolt")
+        assert not warnings_of(test)
+
+
+@pytest.mark.usefixtures("unsampled")
+def test_a_key_that_an_edited_validator_would_change_is_named(deploy):
+    models = ACCOUNTS.replace('app.table(Firm)\nfirms.unique("name")', 'app.table(Firm, key="name")')
+    with (old := deploy(ALIASES.replace("$", ""), models)).app.test() as test:
+        fill(old)
+        test.restart(deploy(ALIASES.replace("$", "'bolt': 'Bolt'"), models).app)
+        assert "would change its value in the row 'bolt'" in warnings_of(test)
+        test.restart(deploy(ALIASES.replace("$", ""), models).app)
+        assert not warnings_of(test)
+
+
+def test_a_default_that_no_validator_has_seen_is_no_edit(deploy):
+    models = ACCOUNTS.replace("canonical(name))]", "canonical(name))] = 'NEW'").replace(", name=name", "")
+    with (old := deploy(lower := "def canonical(name): return name.lower()", models)).app.test() as test:
+        old.add.call_sync(1, "")
+        test.restart(deploy(f"{lower}\nOTHER = 1", models).app)
+        assert not warnings_of(test)
+
+
+@pytest.mark.parametrize("partitions", [1, 3])
+def test_the_background_finds_a_setting_that_changes_a_validator(deploy, tmp_path, monkeypatch, partitions):
+    monkeypatch.setattr(machines, "_COMPARE_AT_START_S", 0)
+    monkeypatch.setattr(index_comparison, "_PAGE_ROWS", 2)
+    helper, engine = ALIASES.replace("$", ""), f"sqlite:{tmp_path}/data"
+    with (code := deploy(helper, ACCOUNTS)).app.open(engine, partitions=partitions):
+        fill(code)
+    code = deploy(helper, ACCOUNTS)
+    sys.modules["firms.text"].ALIASES["echo"] = "Echo"
+    with code.app.open(engine):
+        until_sync(lambda: all(each.tables["Firm"].duplicates for each in code.app.code.stored_schemas.values()))
+        with pytest.raises(Refuse, match="has this value in the unique index"):
+            code.add.call_sync(9, "echo")
 
 
 def test_an_expired_row_whose_unique_value_was_taken_is_no_difference():
