@@ -8,17 +8,19 @@ sends a call to another partition, the call locks its request id there before it
 
 So a leader with old code learns of the new rule before that is used, and asks back from then on.
 
-A `VALIDATED` rule is stored with a checksum of its argument's validators. Code with another checksum can't compute
-that rule's key, and so asks all partitions.
+A `VALIDATED` rule is stored with a checksum of its argument's validators. Unless those are built in, it covers the
+whole installation, since any helper or library may have changed them. Code with another checksum can't compute that
+rule's key, and so asks all partitions.
 
 Promise:    equal calls with one request id take effect once, whichever partitions they are sent to.
 Not given:  `key_reused` for another call with that id, if its home is another partition.
-            Noticing that a validator reads other settings or mutable values, or differs from that under 0.9.0.
+            Noticing that a validator reads other settings under one release name, or differs from that of 0.9.0.
             The stored reply, if only an earlier validator can compute the call's key. The retry gets `key_reused`.
 Checked by: tests/app/state_machine/spanning_commands/test_routing.py
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping
+from functools import cache
 from itertools import chain
 from typing import Any, Final
 
@@ -79,7 +81,14 @@ class RuleHistory:
     entry_of: Callable[[bytes], bytes | None]
     _store: Overlay
 
-    def __init__(self, applied: Readable, commands: Mapping[str, Command[Any, Any]], place: PartitionId) -> None:
+    def __init__(
+        self,
+        applied: Readable,
+        commands: Mapping[str, Command[Any, Any]],
+        place: PartitionId,
+        installation_checksum: Callable[[], bytes],
+    ) -> None:
+        self._installation_checksum = cache(installation_checksum)
         stored = applied.get(ROUTES)
         self._routes = _Routes() if stored is None else msgspec.msgpack.decode(stored, type=_Routes)
         self._commands, self._own, self._partitions = commands, place.partition, place.partitioning
@@ -157,8 +166,10 @@ class RuleHistory:
         return msgspec.structs.replace(rule, field_names=(self._checksum_of(name, rule.parameter),))
 
     def _checksum_of(self, name: str, parameter: str) -> str:
-        codec = self._commands[name].codecs.get(parameter)
-        return "" if codec is None else codec.validators_checksum
+        if (codec := self._commands[name].codecs.get(parameter)) is None:
+            return ""
+        installation = self._installation_checksum() if codec.has_editable_validators else b""
+        return codec.validators_checksum + installation.hex()
 
     def _homes(self, rule: RoutingRule, call: Call) -> Collection[int]:
         if rule.kind == VALIDATED:

@@ -182,6 +182,26 @@ def test_a_retry_does_not_run_again_if_no_code_can_compute_its_earlier_key(later
                 new.pay.using(key=target).call_sync(source, target)
 
 
+def test_a_retry_meets_its_reply_after_a_release_whose_validator_differs_unseen(monkeypatch):
+    settings = SimpleNamespace(lower=False)
+    old, new = (ledger("target", str, validated(lambda text: recased(text, lower=settings.lower))) for _ in range(2))
+    with old.app.test(partitions=4) as test:
+        pay_all(old)
+        settings.lower = True
+        monkeypatch.setenv("ROPEWALK_RELEASE", "next")
+        test.restart(new.app)
+        assert pay_all(new) == {"1"}
+
+
+def test_after_another_release_a_built_in_validator_asks_no_other_partition(monkeypatch):
+    old, new = (ledger("target", str, validated(str.lower)) for _ in range(2))
+    with old.app.test(partitions=4) as test:
+        pay_all(old)
+        monkeypatch.setenv("ROPEWALK_RELEASE", "next")
+        test.restart(new.app)
+        assert (pay_all(new), pay_all(new, "later"), spans(test, "pay")) == ({"1"}, {"2"}, 0)
+
+
 RELEASE = """
 def tidy(text):
     return text.strip()  {comment}
@@ -269,7 +289,7 @@ def test_enqueued_commands_stay_with_their_enqueuer_in_order_and_any_home_cancel
 def test_stored_rules_and_inquiries_keep_their_format():
     source, target = b"\x94\xa6source\xa3str\x90\xa0", b"\x94\xa6target\xa3str\x90\xa0"
     store = Overlay(OrderedStore(), {b"u": b"\x92\x81\xa3pay" + target + b"\x80"})
-    rules = RuleHistory(store, {"pay": ledger().pay}, PartitionId("ledger", 0, 4))
+    rules = RuleHistory(store, {"pay": ledger().pay}, PartitionId("ledger", 0, 4), bytes)
     rules.entry_of = {b"id": b"entry"}.get
     rules.begin_record(store, time_ns=7, period_ns=1)
     assert store.get(b"u") == b"\x92\x81\xa3pay" + source + b"\x81\xa3pay\x91\x92" + target + b"\x07"

@@ -17,7 +17,7 @@ from datetime import date, datetime, time
 from decimal import Decimal
 from enum import Enum
 from functools import cached_property, partial
-from types import UnionType
+from types import MethodDescriptorType, UnionType
 from typing import Any, Final, Literal, Never, Union, cast, get_args, get_origin, is_typeddict
 from zoneinfo import ZoneInfo
 
@@ -213,7 +213,16 @@ class Codec:
 
     @cached_property
     def validators_checksum(self) -> str:
-        """A checksum of the code and the options by which `load` may change a value."""
+        """A checksum of the code and the options by which `load` may change a value. It misses some edits."""
+        return validators_checksum(self._validators, self.classes[0] if self.classes else object)
+
+    @cached_property
+    def has_editable_validators(self) -> bool:
+        """True if `load` runs other code than built-in methods such as `str.lower`."""
+        return any(callable(each) and not isinstance(each, MethodDescriptorType) for each in self._validators)
+
+    @cached_property
+    def _validators(self) -> list[object]:
         validators: list[object] = []
         for node in self._core_nodes():
             validators += [each for each in _TEXT_OPTIONS if node.get(each)]
@@ -224,7 +233,7 @@ class Codec:
             for rules in (each.rules for each in self._stored.forms if isinstance(each, RecordForm)):
                 validators += [*rules.row_functions, *rules.constructors]
                 validators += [one for each in rules.validators.values() for one in each]
-        return validators_checksum(validators, self.classes[0] if self.classes else object)
+        return validators
 
     @cached_property
     def exact(self) -> RowCodec:
