@@ -22,6 +22,11 @@ from ropewalk.cli_toolkit.terminal import reporting, say
 from ropewalk.core.callers import ROLES
 from ropewalk.errors import reason_of
 
+# Only the commands for certificates need cryptography.
+lazy from ropewalk.access import renewal, setup
+lazy from ropewalk.access.setup import create_access_folders
+lazy from ropewalk.net.security.access_folder import AccessFolder
+
 _NEW_KEY: Final = json_with(name=str, key=str)
 _IDENTITY: Final = json_with(name=str, roles=[str], only={str: str})
 _CALLER: Final = json_with(name=str, roles=[str], only={str: str}, expires=str | None, revoked=bool)
@@ -94,9 +99,6 @@ def init(*, folder: Path, hosts: tuple[str, ...], no_tls: bool, as_json: bool) -
 
     DIR must be new or empty. Keep ca.key and admin.key to yourself, and copy DIR/node to each node.
     """
-    # Imported here: the other commands don't need cryptography.
-    from ropewalk.access.setup import create_access_folders
-
     with reporting():
         paths = create_access_folders(folder, hosts, tls=not no_tls)
     # A proxy's certificate comes from another authority.
@@ -118,8 +120,6 @@ def pack(*, folder: Path, as_json: bool) -> None:
     For instances without a lasting disk: store the line as the secret ROPEWALK_ACCESS. It is valid wherever the
     folder is. FOLDER is DIR/node or DIR/edge of `ropewalk access init`.
     """
-    from ropewalk.net.security.access_folder import AccessFolder
-
     with reporting():
         secret = AccessFolder(folder).pack()
     print_result({"secret": secret}, secret, as_json=as_json)
@@ -135,8 +135,6 @@ def certify(*, name: str, folder: Path, hosts: tuple[str, ...], as_json: bool) -
 
     DIR/NAME.pem has the private key and the certificate. A client has no rights before `ropewalk access grant`.
     """
-    from ropewalk.access import setup
-
     with reporting():
         path = setup.certify(folder, name, hosts)
     then = "Copy it to each node's tls.pem." if hosts else f"Give it roles with `ropewalk access grant cert:{name}`."
@@ -152,8 +150,6 @@ def renew(*, folders: tuple[Path, ...], as_json: bool) -> None:
     Each DIR is a folder of `ropewalk access init`, as in `renew acc nats`. Names and hosts stay the same. An
     authority that would end before the new certificates is extended.
     """
-    from ropewalk.access import renewal
-
     with reporting():
         renewals = renewal.renew(folders)
     lines = [

@@ -14,6 +14,9 @@ Checked by: tests/access/test_secrets.py
 from base64 import b64decode, b64encode
 from typing import TYPE_CHECKING, Final
 
+lazy from cryptography.exceptions import InvalidTag
+lazy from cryptography.hazmat.primitives.ciphers.aead import AESSIV
+
 from ropewalk.errors import Rejected
 from ropewalk.runtime.service.handles import ServiceHandle
 
@@ -36,8 +39,6 @@ def seal(service: ServiceHandle, secret: str, *, purpose: str) -> str:
         return secret
     if access.data_key is None:
         raise Rejected(f"The {purpose} can't be sealed: {access.path} has no data.key.")
-    from cryptography.hazmat.primitives.ciphers.aead import AESSIV
-
     return SEALED + b64encode(AESSIV(access.data_key).encrypt(secret.encode(), [purpose.encode()])).decode()
 
 
@@ -51,9 +52,6 @@ def unseal(service: ServiceHandle, stored: str, *, purpose: str) -> str:
             f"The {purpose} is sealed, and this node has no data.key. Start it with --access and the folder that "
             f"has the original key, or replace the {purpose}."
         )
-    from cryptography.exceptions import InvalidTag
-    from cryptography.hazmat.primitives.ciphers.aead import AESSIV
-
     try:
         return AESSIV(access.data_key).decrypt(b64decode(stored.removeprefix(SEALED)), [purpose.encode()]).decode()
     except InvalidTag, ValueError:

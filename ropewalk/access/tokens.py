@@ -19,6 +19,8 @@ from typing import Any, Final, NamedTuple
 from urllib.parse import urlsplit
 
 import msgspec
+lazy import httpx
+lazy import jwt
 
 from ropewalk.access.credentials import Verified
 from ropewalk.access.limits import CONFIRM_EVERY_S
@@ -29,6 +31,7 @@ from ropewalk.http.authorization import access_unknown, bad_credential
 from ropewalk.net.security.access_folder import AccessFolder, OidcSettings
 from ropewalk.net.security.trust_store import tls_context_for
 from ropewalk.net.urls import is_local_host
+lazy from ropewalk.net.proxies import NO_PROXY_MOUNTS
 
 LOG = logging.getLogger("ropewalk")
 
@@ -161,8 +164,6 @@ class TokenVerifier:
 
     def _verified(self, token: str, keys: Sequence[_Key]) -> Verified | None:
         """Return the caller of a token, or None if none of the keys has signed it."""
-        import jwt
-
         settings = self._settings()
         if settings is None:
             return None
@@ -201,10 +202,6 @@ async def _fetch(issuer: str, trusted: ssl.SSLContext | None) -> _Provider:
 
 
 async def _document(url: str, trusted: ssl.SSLContext | None) -> _Json:
-    import httpx
-
-    from ropewalk.net.proxies import NO_PROXY_MOUNTS
-
     content = bytearray()
     async with (
         httpx.AsyncClient(timeout=None, mounts=NO_PROXY_MOUNTS, verify=trusted or tls_context_for(url)) as http,
@@ -222,8 +219,6 @@ async def _document(url: str, trusted: ssl.SSLContext | None) -> _Json:
 
 def _keys_in(published: Sequence[_Json]) -> list[_Key]:
     """Return the public signature keys of a key set. RFC 7517 says to ignore keys that can't be used."""
-    import jwt
-
     keys = []
     for each in published:
         algorithms = [name for name in _ALGORITHMS.get(str(each.get("kty")), ()) if each.get("alg", name) == name]

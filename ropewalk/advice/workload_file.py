@@ -12,6 +12,11 @@ from typing import Any, Final
 
 import msgspec
 
+# It keeps a document's layout, but takes longer to load than all else here.
+lazy import tomlkit
+lazy from tomlkit.exceptions import TOMLKitError
+lazy from tomlkit.items import AoT, Table
+
 from ropewalk.advice.quantities import parse_quantity
 from ropewalk.advice.workload import HARMS, NEEDS, NUMBERS, Number, Operation, Workload, with_dependent_defaults
 from ropewalk.errors import Rejected
@@ -241,11 +246,6 @@ def _line_of(text: str, place: Path) -> int | None:
 
     It inserts a marker at the path, and searches the serialised document for it.
     """
-    # Imported for an error only: it keeps a document's layout, but takes longer to load than all else here.
-    import tomlkit
-    from tomlkit.exceptions import TOMLKitError
-    from tomlkit.items import AoT, Table
-
     try:
         document: Any = tomlkit.parse(text)
         holder = document
@@ -270,8 +270,6 @@ def _line_of(text: str, place: Path) -> int | None:
 
 def to_toml(answers: Mapping[str, Any]) -> str:
     """Format answers as a TOML workload file, with a comment that explains each number."""
-    import tomlkit
-
     document = tomlkit.document()
     for key, value in msgspec.to_builtins(answers).items():
         if key == "operations":

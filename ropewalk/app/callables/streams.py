@@ -27,6 +27,8 @@ from ropewalk.core.signatures import return_annotation
 from ropewalk.errors import NotAccepted
 from ropewalk.host.tasks import open_tasks
 from ropewalk.runtime.service.handles import ServiceHandle
+lazy from ropewalk.coordination.jobs import client
+lazy from ropewalk.coordination.jobs.own_worker import claim_if_direct
 
 APPEND_PATH: Final = "/job-leases/items"
 
@@ -84,17 +86,12 @@ def append_reply(reply: Reply) -> bytes:
 
 async def append(node: ServiceHandle, command: AppendItems, *, deadline_s: float) -> bytes:
     """Make one attempt of a write, and return the encoded reply."""
-    from ropewalk.coordination.jobs import client
-    from ropewalk.coordination.jobs.own_worker import claim_if_direct
-
     await claim_if_direct(node, command.job, command.attempt, deadline_s=deadline_s)
     return append_reply(await client.submit(node, command, deadline_s=deadline_s))
 
 
 async def read(node: ServiceHandle, query: GetItems) -> ItemPage:
     """Return a reader's next items, if there are any."""
-    from ropewalk.coordination.jobs import client
-
     page: ItemPage = await client.read(node, query, ItemPage)
     return page
 
@@ -103,8 +100,6 @@ async def await_items(
     node: ServiceHandle, query: GetItems, await_end: Callable[[], abc.Awaitable[object]], *, wait_s: float
 ) -> None:
     """Return when a reader may have new items, or when `await_end` does, which must be within `wait_s`."""
-    from ropewalk.coordination.jobs import client
-
     router = client.router_of(node)
     async with (await router.partition(router.number_of(query.queue))).subscribe(ITEMS + query.id) as watch:
 

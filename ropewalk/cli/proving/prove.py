@@ -53,6 +53,11 @@ from ropewalk.testing.simulation.user_app import callable_functions, calling_han
 from ropewalk.testing.simulation.user_service import run_own
 from ropewalk.testing.verdict import COUNTS, Passed, Violation
 
+# The NATS servers of a proof on nodes are an extra.
+lazy from ropewalk.cli.proving.chaos.nodes import prove_on_nodes
+lazy from ropewalk.cli.proving.chaos.systems import app_on_nodes, on_nodes, own_on_nodes
+lazy from ropewalk.cli.proving.prove_workloads import NAMES, SIMULATIONS, run_seed
+
 SEEDS: Final = 1_000
 SEEDS_OWN: Final = 100
 SECONDS: Final = 60.0
@@ -328,10 +333,6 @@ def _prove_nodes(
     has_access: bool,
     as_json: bool,
 ) -> NoReturn:
-    # Imported here: its NATS servers are an extra.
-    from ropewalk.cli.proving.chaos.nodes import prove_on_nodes
-    from ropewalk.cli.proving.chaos.systems import app_on_nodes, on_nodes, own_on_nodes
-
     try:
         if (app := _app(proof)) is not None:
             proved = app_on_nodes(proof.service, app, has_access=has_access, partitions=proof.partitions)
@@ -377,8 +378,6 @@ def _check(proof: Proof, nodes: str) -> None:
             placed = service if AT_SITE.of(service) is None else at_site(service, _SITE)
             CommandGenerator(placed, command_of).draw(Random(0), 1)
         return
-    from ropewalk.cli.proving.prove_workloads import NAMES, SIMULATIONS
-
     if proof.service not in SIMULATIONS and (nodes == "1" or proof.service not in INSTALLED):
         is_code = proof.service not in INSTALLED and is_local_code(proof.service)
         if is_code and (mistake := reference_mistake(proof.service, "MODULE:SERVICE")):
@@ -513,8 +512,6 @@ def _run_seed(proof: Proof, seed: int) -> Passed | Violation:
             return run_own(service, seed, command_of=command_of)
         breach = check_merge(service, seed, command_of=command_of)
         return breach or run_own(at_site(service, _SITE), seed, command_of=command_of)
-    from ropewalk.cli.proving.prove_workloads import run_seed
-
     return run_seed(proof.service, seed)
 
 

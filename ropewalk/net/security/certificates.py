@@ -24,12 +24,22 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, cast
 
 import msgspec
+lazy from cryptography import x509
+lazy from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+lazy from cryptography.hazmat.primitives import hashes
+lazy from cryptography.hazmat.primitives.asymmetric import ec
+lazy from cryptography.hazmat.primitives.serialization import (
+    Encoding,
+    NoEncryption,
+    PrivateFormat,
+    load_pem_private_key,
+)
+lazy from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from ropewalk.errors import Rejected
 from ropewalk.host.folders import exists, make_folder, write_private
 
 if TYPE_CHECKING:
-    from cryptography import x509
     from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePrivateKey, EllipticCurvePublicKey
 
 _AUTHORITY: Final = "authority"
@@ -104,8 +114,6 @@ class Credentials:
         certificate: "x509.Certificate",
         authorities: Sequence["x509.Certificate"],
     ) -> None:
-        from cryptography.hazmat.primitives.serialization import Encoding
-
         self.path = path
         self.certificate = certificate.public_bytes(Encoding.DER)
         self.authorities = "".join(each.public_bytes(Encoding.PEM).decode() for each in authorities)
@@ -122,10 +130,6 @@ class Credentials:
     @classmethod
     def read(cls, file: str | Path) -> "Credentials":
         """Load credentials from a PEM file. Raises Rejected if it can't be read, or lacks a part."""
-        from cryptography import x509
-        from cryptography.hazmat.primitives.asymmetric import ec
-        from cryptography.hazmat.primitives.serialization import load_pem_private_key
-
         path = Path(file)
         try:
             content = path.read_bytes()
@@ -144,9 +148,6 @@ class Credentials:
 
     def sign(self, message: bytes) -> bytes:
         """Return the signature of a message."""
-        from cryptography.hazmat.primitives import hashes
-        from cryptography.hazmat.primitives.asymmetric import ec
-
         return self._key.sign(message, ec.ECDSA(hashes.SHA256()))
 
     def signer(self, certificate: bytes, signature: bytes, message: bytes, *, is_new: bool = True) -> Signer | None:
@@ -154,10 +155,6 @@ class Credentials:
 
         With `is_new`, the certificate must also be unexpired and unrevoked.
         """
-        from cryptography.exceptions import InvalidSignature
-        from cryptography.hazmat.primitives import hashes
-        from cryptography.hazmat.primitives.asymmetric import ec
-
         known = self._known_of(certificate)
         if known is None or (is_new and (known.is_revoked or known.ends_s < time.time())):
             return None
@@ -182,9 +179,6 @@ class Credentials:
 
         Raises Rejected if it is invalid, or no trusted authority has signed it.
         """
-        from cryptography import x509
-        from cryptography.hazmat.primitives.serialization import Encoding
-
         try:
             is_text = encoded.startswith(b"-----BEGIN")
             listed = x509.load_pem_x509_crl(encoded) if is_text else x509.load_der_x509_crl(encoded)
@@ -214,10 +208,6 @@ class Credentials:
         return self._known[certificate]
 
     def _read(self, encoded: bytes) -> _Known | None:
-        from cryptography import x509
-        from cryptography.hazmat.primitives.asymmetric import ec
-        from cryptography.x509.oid import NameOID
-
         try:
             certificate = x509.load_der_x509_certificate(encoded)
             key, name = certificate.public_key(), _name_of(certificate)
@@ -252,10 +242,6 @@ class Authority:
     @classmethod
     def parse(cls, key_pem: bytes) -> "Authority":
         """Load an authority from its `key_pem`. Raises ValueError or TypeError if that is invalid."""
-        from cryptography import x509
-        from cryptography.hazmat.primitives.asymmetric import ec
-        from cryptography.hazmat.primitives.serialization import load_pem_private_key
-
         key = load_pem_private_key(key_pem, password=None)
         if not isinstance(key, ec.EllipticCurvePrivateKey):
             raise ValueError("it must have a private key for ECDSA")
@@ -296,9 +282,6 @@ class Authority:
 
 def is_issued_by(authorities: Sequence["x509.Certificate"], certificate: "x509.Certificate | bytes") -> bool:
     """Return True if one of the authorities has directly signed a certificate, which may be in DER format."""
-    from cryptography import x509
-    from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
-
     for authority in authorities:
         with suppress(ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm, x509.InvalidVersion):
             parsed = x509.load_der_x509_certificate(certificate) if isinstance(certificate, bytes) else certificate
@@ -309,8 +292,6 @@ def is_issued_by(authorities: Sequence["x509.Certificate"], certificate: "x509.C
 
 def hosts_of(certificate: "x509.Certificate") -> list[str]:
     """Return the names and addresses for which a certificate is valid. A client's has none."""
-    from cryptography import x509
-
     try:
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except x509.ExtensionNotFound:
@@ -323,8 +304,6 @@ def create_certificates(folder: Path, names: Sequence[str], *, is_archive: bool 
 
     Raises Rejected if the folder can't be written to, or has no valid authority.
     """
-    from cryptography import x509
-
     with _written_to(folder):
         make_folder(folder)
         if not exists(folder / KEY_FILE) and not exists(folder / ACCESS_KEY_FILE):
@@ -348,10 +327,6 @@ def revoke_certificates(folder: Path, names: Sequence[str]) -> Path:
 
     Raises Rejected if a name has no certificate, or the folder has no valid authority.
     """
-    from cryptography import x509
-    from cryptography.hazmat.primitives import hashes
-    from cryptography.hazmat.primitives.serialization import Encoding
-
     with _written_to(folder):
         authority = _authority_in(folder)
         issued = _issued_in(folder)
@@ -415,15 +390,10 @@ def _issued_in(folder: Path) -> "list[x509.Certificate]":
 
 
 def _certificates_in(file: Path) -> "list[x509.Certificate]":
-    from cryptography import x509
-
     return x509.load_pem_x509_certificates(file.read_bytes()) if exists(file) else []
 
 
 def _named(name: str, *, unit: str = "") -> "x509.Name":
-    from cryptography import x509
-    from cryptography.x509.oid import NameOID
-
     units = [x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, unit)] if unit else []
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name), *units])
 
@@ -438,10 +408,6 @@ def _issued(
     hosts: Sequence[str] = (),
 ) -> "x509.Certificate":
     """Issue a certificate (RFC 5280) that binds `key` to `subject`."""
-    from cryptography import x509
-    from cryptography.hazmat.primitives import hashes
-    from cryptography.x509.oid import ExtendedKeyUsageOID
-
     now = datetime.now(UTC)
     builder = (
         x509.CertificateBuilder()
@@ -468,8 +434,6 @@ def _issued(
 
 
 def _host_name(host: str) -> "x509.GeneralName":
-    from cryptography import x509
-
     try:
         return x509.IPAddress(ip_address(host))
     except ValueError:
@@ -477,31 +441,21 @@ def _host_name(host: str) -> "x509.GeneralName":
 
 
 def _new_key() -> "EllipticCurvePrivateKey":
-    from cryptography.hazmat.primitives.asymmetric import ec
-
     return ec.generate_private_key(ec.SECP256R1())
 
 
 def _name_of(certificate: "x509.Certificate") -> str:
-    from cryptography.x509.oid import NameOID
-
     [name] = certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
     return str(name.value)
 
 
 def _fingerprint(certificate: "x509.Certificate") -> bytes:
-    from cryptography.hazmat.primitives import hashes
-
     return certificate.fingerprint(hashes.SHA256())
 
 
 def _pem(*certificates: "x509.Certificate") -> bytes:
-    from cryptography.hazmat.primitives.serialization import Encoding
-
     return b"".join(each.public_bytes(Encoding.PEM) for each in certificates)
 
 
 def _private_pem(key: "EllipticCurvePrivateKey") -> bytes:
-    from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
-
     return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())

@@ -4,12 +4,11 @@ Checked by: tests/access/test_certificates.py
 """
 
 import time
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
+
+lazy from cryptography import x509
 
 from ropewalk.observability.metrics import certificate_expiry
-
-if TYPE_CHECKING:
-    from cryptography import x509
 
 NOTICE_S: Final = 28 * 86_400
 """How long before a certificate's end the warning begins."""
@@ -43,8 +42,6 @@ class Expiry(NamedTuple):
 
 def certificates_in(pem: bytes) -> "list[x509.Certificate]":
     """Return the certificates in PEM text, or none if it is invalid."""
-    from cryptography import x509
-
     try:
         return x509.load_pem_x509_certificates(pem)
     except ValueError, x509.InvalidVersion:

@@ -24,6 +24,11 @@ from typing import TYPE_CHECKING, Any, Final, cast
 from urllib.parse import urlsplit
 
 import msgspec
+lazy import http_sf
+lazy from cryptography.exceptions import InvalidSignature
+lazy from cryptography.hazmat.primitives import hashes
+lazy from cryptography.hazmat.primitives.asymmetric import ec
+lazy from cryptography.hazmat.primitives.asymmetric.utils import decode_dss_signature, encode_dss_signature
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePrivateKey, EllipticCurvePublicKey
@@ -63,8 +68,6 @@ class PublicKey(msgspec.Struct, frozen=True, gc=False):
 
 def new_signing_key() -> SigningKey:
     """Return a new key, from the system's randomness."""
-    from cryptography.hazmat.primitives.asymmetric import ec
-
     numbers = ec.generate_private_key(ec.SECP256R1()).private_numbers()
     point = numbers.public_numbers
     x, y = (_base64url(each.to_bytes(_COORDINATE_BYTES, "big")) for each in (point.x, point.y))
@@ -91,10 +94,6 @@ def signature_of(
 
     Header names must be in lower case.
     """
-    from cryptography.hazmat.primitives import hashes
-    from cryptography.hazmat.primitives.asymmetric import ec
-    from cryptography.hazmat.primitives.asymmetric.utils import decode_dss_signature
-
     digest = {CONTENT_DIGEST: f"sha-256=:{b64encode(hashlib.sha256(body).digest()).decode()}:"} if body else {}
     components = {**target_of(method, url), **{name: headers[name] for name in covered}, **digest}
     parameters = f';keyid="{key.id}"'
@@ -124,8 +123,6 @@ class MessageSignature(msgspec.Struct, frozen=True, gc=False):
 
 def signatures_in(headers: Mapping[str, str]) -> list[MessageSignature]:
     """Parse the signatures in a message's headers, skipping any that are malformed or have no key id."""
-    import http_sf
-
     values = _dictionary(headers.get(SIGNATURE, ""))
     signatures = []
     for label, (components, parameters) in _dictionary(headers.get(SIGNATURE_INPUT, "")).items():
@@ -151,11 +148,6 @@ def is_signed(signature: MessageSignature, key: PublicKey, components: Mapping[s
 
     Raises ValueError if the key is not a point on the curve.
     """
-    from cryptography.exceptions import InvalidSignature
-    from cryptography.hazmat.primitives import hashes
-    from cryptography.hazmat.primitives.asymmetric import ec
-    from cryptography.hazmat.primitives.asymmetric.utils import encode_dss_signature
-
     public = _loaded_public(key.x, key.y)
     if len(signature.value) != 2 * _COORDINATE_BYTES or not {*signature.covered} <= {*components}:
         return False
@@ -196,23 +188,17 @@ def _listed(names: Sequence[str]) -> str:
 @lru_cache(maxsize=16)
 def _loaded(private: bytes) -> "EllipticCurvePrivateKey":
     """Load a private key. Cached, because loading takes longer than signing."""
-    from cryptography.hazmat.primitives.asymmetric import ec
-
     return ec.derive_private_key(int.from_bytes(private, "big"), ec.SECP256R1())
 
 
 @lru_cache(maxsize=128)
 def _loaded_public(x: str, y: str) -> "EllipticCurvePublicKey":
-    from cryptography.hazmat.primitives.asymmetric import ec
-
     east, north = (int.from_bytes(urlsafe_b64decode(each + "=" * (-len(each) % 4)), "big") for each in (x, y))
     return ec.EllipticCurvePublicNumbers(east, north, ec.SECP256R1()).public_key()
 
 
 def _dictionary(header: str) -> dict[str, tuple[Any, dict[str, Any]]]:
     """Parse a Structured Field dictionary (RFC 9651) into values with their parameters. An invalid one is empty."""
-    import http_sf
-
     try:
         return cast(dict[str, Any], http_sf.parse(header.encode(), tltype="dictionary"))
     except ValueError:

@@ -7,7 +7,6 @@ import functools
 import sys
 from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 
@@ -24,8 +23,11 @@ from ropewalk.cli import (
 from ropewalk.errors import Rejected
 from ropewalk.systems.payments.processing.limits import RETENTION_DAYS_MAX, RETENTION_DAYS_MIN
 
-if TYPE_CHECKING:
-    from ropewalk.systems.payments.iso20022.schemas import Schemas
+# These bring NumPy and Numba, which take a second.
+lazy from ropewalk.systems.payments.cli.cards_port import CardsPort, with_cards
+lazy from ropewalk.systems.payments.cli.compile_progress import compile_ledger, suggest_numba
+lazy from ropewalk.systems.payments.iso20022.schemas import Schemas, schemas_in
+lazy from ropewalk.systems.payments.service import payments_with
 
 
 def _suggesting_numba(command: Callable[..., None]) -> Callable[..., None]:
@@ -34,8 +36,6 @@ def _suggesting_numba(command: Callable[..., None]) -> Callable[..., None]:
     @functools.wraps(command)
     def suggest_and_run(**options: object) -> None:
         if not options["as_json"]:
-            from ropewalk.systems.payments.cli.compile_progress import suggest_numba
-
             suggest_numba(error_console())
         command(**options)
 
@@ -86,11 +86,6 @@ def payments(
 
     The ledger is double-entry. ACH files go from submission to settlement.
     """
-    # Imported here: it brings NumPy and Numba, which take a second.
-    from ropewalk.systems.payments.cli.cards_port import CardsPort, with_cards
-    from ropewalk.systems.payments.cli.compile_progress import compile_ledger
-    from ropewalk.systems.payments.service import payments_with
-
     service = payments_with(
         _schemas(schemas), shards=partitions, holds_repeats=hold_repeats, retention_days=retention_days
     )
@@ -110,7 +105,5 @@ def _schemas(folder: Path | None) -> "Schemas | None":
     """Load the ISO 20022 schemas in a folder. Raises ClickException if a required one is missing."""
     if folder is None:
         return None
-    from ropewalk.systems.payments.iso20022.schemas import schemas_in
-
     with reporting(Rejected):
         return schemas_in(folder)
