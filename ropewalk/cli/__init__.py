@@ -7,10 +7,9 @@ lazy from ropewalk.cli.demos.live_demo.nodes import DemoNode
 lazy from ropewalk.cli.demos.live_demo.page import DemoView
 lazy from ropewalk.cli.demos.live_demo.runner import LiveDemo, open_live_demo
 lazy from ropewalk.cli.launch.edge_nodes import EdgeStarted, joining, run_edge, serve_edge
-lazy from ropewalk.cli.launch.foreground import ExtraListener, ServeOptions, nothing, run_in_foreground, run_services
-lazy from ropewalk.cli.launch.local_cluster import LocalCluster, local_cluster_of
+lazy from ropewalk.cli.launch.foreground import ExtraListener, ServeOptions, run_in_foreground, run_services
 lazy from ropewalk.cli.launch.local_sites import placed_at, sited
-lazy from ropewalk.cli.launch.processes import demo_folder, start_process, start_process_with_info, stop_signal
+lazy from ropewalk.cli.launch.processes import demo_folder, start_process, stop_signal
 lazy from ropewalk.cli.launch.serve import PORTS, serve_options
 lazy from ropewalk.cli.launch.up import partitions_option
 lazy from ropewalk.cli.proving.chaos.systems import ChaosTarget, PartitionedOnNodes, SingleLogOnNodes
@@ -86,7 +85,6 @@ __all__ = [
     "Json",
     "LazyGroup",
     "LiveDemo",
-    "LocalCluster",
     "NoService",
     "NotDone",
     "PartitionedOnNodes",
@@ -115,9 +113,7 @@ __all__ = [
     "json_of",
     "json_with",
     "limit_option",
-    "local_cluster_of",
     "moment",
-    "nothing",
     "open_command_client",
     "open_console",
     "open_live_demo",
@@ -146,7 +142,6 @@ __all__ = [
     "spinner",
     "stacked",
     "start_process",
-    "start_process_with_info",
     "stop_signal",
     "unpacked",
     "with_client",

@@ -5,14 +5,13 @@ Pure:       no module of this package uses I/O, a clock or randomness.
 
 lazy from ropewalk.core import refusals
 lazy from ropewalk.core.attention import STALLED_S, Finding, ReportingMachine
-lazy from ropewalk.core.chain import Head, Link, Position, follow
+lazy from ropewalk.core.chain import Position, follow
 lazy from ropewalk.core.codec import Checksum, checksum, decode_value, encode_message, encode_value, read_back
 lazy from ropewalk.core.companions import Call
 lazy from ropewalk.core.derived_feed import DerivedEvents, DeriveEvents
 lazy from ropewalk.core.effects import LATER, At, Effect, Publish, Replied, Respond, Send
 lazy from ropewalk.core.event_feed import NumberedEvent
 lazy from ropewalk.core.keyed import Applied, Entry
-lazy from ropewalk.core.keyed_state.key_scan import Ordered
 lazy from ropewalk.core.keyed_state.state import InMemory, items_with_prefix, keys_after, pinned
 lazy from ropewalk.core.limits import (
     BATCH_BYTES_MAX,
@@ -22,7 +21,6 @@ lazy from ropewalk.core.limits import (
     OUTBOX_BYTES_MAX,
     OUTBOX_MESSAGES_MAX,
     PARTITIONS_MAX,
-    SESSION_REQUESTS,
 )
 lazy from ropewalk.core.lsm.ordered_store import OrderedStore, StoreSizes
 lazy from ropewalk.core.machine import (
@@ -73,7 +71,6 @@ __all__ = [
     "PARTITIONS_MAX",
     "ROWS_DEFAULT",
     "ROWS_MAX",
-    "SESSION_REQUESTS",
     "STALLED_S",
     "Applied",
     "At",
@@ -88,13 +85,10 @@ __all__ = [
     "Event",
     "Finding",
     "Growing",
-    "Head",
     "InMemory",
-    "Link",
     "Machine",
     "Message",
     "NumberedEvent",
-    "Ordered",
     "OrderedStore",
     "Outcome",
     "Page",

@@ -1,10 +1,10 @@
 """The HTTP API of a service: server, routes, OpenAPI and clients."""
 
-lazy from ropewalk.http.application import METRICS, Application, Edge, all_operations_of, health_response
+lazy from ropewalk.http.application import METRICS, Application, Edge, all_operations_of
 lazy from ropewalk.http.blob_response import BlobResponse, blob_header_lines, blob_headers
 lazy from ropewalk.http.budgets import hold_bytes
 lazy from ropewalk.http.builtin_routes.derived_feed_routes import with_derived_feed
-lazy from ropewalk.http.builtin_routes.event_routes import FEEDS, FOLLOWING_OPERATIONS, GetFeeds, with_feed
+lazy from ropewalk.http.builtin_routes.event_routes import FEEDS, GetFeeds, with_feed
 lazy from ropewalk.http.clients.blocking_client import BlockingClient
 lazy from ropewalk.http.clients.client import ServiceClient, connect
 lazy from ropewalk.http.clients.httpx_clients import ClientCredentials, async_http_client, tls_needed
@@ -28,7 +28,6 @@ lazy from ropewalk.http.leader_handlers import LeaderHandler
 lazy from ropewalk.http.operation_relay import OperationRelay
 lazy from ropewalk.http.problems import Problem, bad_request, no_such_path, not_found, problem_response, refusal
 lazy from ropewalk.http.protocol.connections import ConnectionBounds, FastPath
-lazy from ropewalk.http.protocol.guarded_requests import guarded_fast_path
 lazy from ropewalk.http.protocol.zero_copy import FileResponsePlan
 lazy from ropewalk.http.public_urls import (
     FORWARDING_HEADERS,
@@ -61,7 +60,7 @@ lazy from ropewalk.http.requests import (
 )
 lazy from ropewalk.http.responses import ASKS, whole_response
 lazy from ropewalk.http.reverse_proxy import ForwardedRequest, Forwarder, ReverseProxy
-lazy from ropewalk.http.router import EncodedRouter, NoFields, Router, after_number, check_limit, check_page
+lazy from ropewalk.http.router import EncodedRouter, Router, after_number, check_limit, check_page
 lazy from ropewalk.http.server import DEFAULT_HOST, Closing, serving, serving_application
 lazy from ropewalk.http.submission import submit_requests
 lazy from ropewalk.http.uploads import Upload, receive_upload, upload_of
@@ -70,7 +69,6 @@ __all__ = [
     "ASKS",
     "DEFAULT_HOST",
     "FEEDS",
-    "FOLLOWING_OPERATIONS",
     "FORWARDING_HEADERS",
     "HTML",
     "METRICS",
@@ -98,7 +96,6 @@ __all__ = [
     "IgnoredElement",
     "LeaderHandler",
     "Method",
-    "NoFields",
     "OperationRelay",
     "Problem",
     "ReverseProxy",
@@ -127,12 +124,10 @@ __all__ = [
     "cross_site_problem",
     "deadline_after",
     "deadline_s_of",
-    "guarded_fast_path",
     "has_etag",
     "has_media_type",
     "header",
     "header_text",
-    "health_response",
     "hold_bytes",
     "is_closing",
     "json_response",

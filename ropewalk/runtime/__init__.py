@@ -5,7 +5,6 @@ lazy from ropewalk.runtime.cluster.replica_mover import Placement
 lazy from ropewalk.runtime.cluster.risks import RISKS, Risk
 lazy from ropewalk.runtime.node.node import Node, open_node, open_nodes
 lazy from ropewalk.runtime.partition.calls import Bounds
-lazy from ropewalk.runtime.partition.resilience_metrics import RESILIENCE
 lazy from ropewalk.runtime.replicas.repartition import companion_to_divide
 lazy from ropewalk.runtime.service.extensions import (
     ACCESS_OPERATIONS,
@@ -15,12 +14,10 @@ lazy from ropewalk.runtime.service.extensions import (
     BACKUP_OMITS,
     BEFORE_PURGE,
     FOLLOWS_WHILE_HELD,
-    INTERNAL_EVENTS,
     MAY_BEGIN_EMPTY,
     NOTE_BACKUP,
     ON_EVERY_NODE,
     SERVERS,
-    SITE,
     ExtensionKey,
     extend,
 )
@@ -60,7 +57,6 @@ __all__ = [
     "DEADLINE_PARAMETER",
     "FOLLOWS_WHILE_HELD",
     "IDEMPOTENCY_KEY",
-    "INTERNAL_EVENTS",
     "JSON",
     "KEY_PARAMETER",
     "LEVEL_PARAMETERS",
@@ -68,10 +64,8 @@ __all__ = [
     "NOTE_BACKUP",
     "ON_EVERY_NODE",
     "PRIORITY_PARAMETER",
-    "RESILIENCE",
     "RISKS",
     "SERVERS",
-    "SITE",
     "TOKEN",
     "TOKEN_PARAMETER",
     "WRITE_PARAMETERS",
