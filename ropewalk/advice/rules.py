@@ -101,9 +101,6 @@ FAST_FAILOVER_S: Final = 2
 SPANNING_COMMITS: Final = 3
 """The consecutive commits of a write across partitions: it asks for locks, gets them, and commits."""
 
-READS_PER_WRITE: Final = 10
-"""The read-to-write ratio from which read replicas relieve a server more than sharding does."""
-
 NEAR: Final = 1.3
 """A value within 30 % of a threshold is too close to call, since the threshold is uncertain too."""
 

@@ -75,14 +75,6 @@ class UsualTimes:
         self._usual: Mapping[str, int] = {}
         self._until_s = 0.0
 
-    def of(self, node: Node, name: str) -> int | None:
-        """Return the time as `look_up` does, from the replicas that this node has."""
-        now_s = asyncio.get_running_loop().time()
-        if now_s >= self._until_s:
-            self._until_s = now_s + _FRESH_S
-            self._usual = usual_ms(event for each in node.local_replicas for event in _newest_releases(each))
-        return self._usual.get(kind_of(name))
-
     async def look_up(self, node: Node, name: str) -> int | None:
         """Return the typical hold time, in milliseconds, of locks of the same kind as `name`, or None."""
         now_s = asyncio.get_running_loop().time()
@@ -115,10 +107,6 @@ def kind_of(name: str) -> str:
 
 
 async def _releases(replica: LocalPartition, _: None) -> list[Event]:
-    return _newest_releases(replica)
-
-
-def _newest_releases(replica: LocalPartition) -> list[Event]:
     feed = replica.partition.feed
     after = max(feed.oldest_in_memory - 1, feed.last - _LOOKED)
     return [each.event for each in feed.behind(after, limit=_LOOKED) if each.event.kind == "released"]

@@ -70,7 +70,3 @@ class VectorClock(Mapping[str, Position]):
     def covers(self, other: Mapping[str, Position]) -> bool:
         """Return True if this clock is at or after `other` in every log."""
         return all(self.at(name) >= position for name, position in other.items())
-
-    def is_concurrent_with(self, other: "VectorClock") -> bool:
-        """Return True if neither clock covers the other."""
-        return not self.covers(other) and not other.covers(self)

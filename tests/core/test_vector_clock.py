@@ -26,11 +26,6 @@ def test_a_merged_clock_is_the_least_that_covers_both(one: VectorClock, two: Vec
     assert not (other.covers(one) and other.covers(two)) or other.covers(merged)
 
 
-@given(clocks, clocks)
-def test_two_clocks_are_concurrent_when_neither_covers_the_other(one: VectorClock, two: VectorClock) -> None:
-    assert one.is_concurrent_with(two) == (not one.covers(two) and not two.covers(one))
-
-
 @given(clocks)
 def test_a_token_is_read_back_from_its_text(clock: VectorClock) -> None:
     assert VectorClock.parse(str(clock)) == clock

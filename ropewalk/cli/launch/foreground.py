@@ -28,7 +28,7 @@ from ropewalk.cli.launch.processes import stop_signal
 from ropewalk.cli.launch.workers import StoredData, Supervisor, check_workers
 from ropewalk.cli_toolkit.terminal import open_console, reporting, say
 from ropewalk.console.access import console_link
-from ropewalk.console.application import CONSOLE_VARIABLE, console_on, has_console
+from ropewalk.console.application import console_on, has_console
 from ropewalk.console.markup import ROOT
 from ropewalk.core.mailbox import Retention
 from ropewalk.core.placement import ServiceSize
@@ -59,8 +59,6 @@ from ropewalk.storage.ports.cache_budget import set_cache_budget
 from ropewalk.storage.ports.engine import Engine
 from ropewalk.storage.postgresql.instances import held_instance
 from ropewalk.storage.urls import folder_of, open_engine
-
-CONSOLE: Final = CONSOLE_VARIABLE
 
 PAGES: Final = ("docs", "health", "metrics")
 

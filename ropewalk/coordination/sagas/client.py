@@ -41,7 +41,6 @@ from ropewalk.coordination.sagas.task_leases import (
     IsGone,
     end_job,
     extend_leases,
-    extend_soon,
     has_queue,
     lease_tasks,
     pending_task,
@@ -199,14 +198,6 @@ async def keep(node: ServiceHandle, names: Sequence[TaskName], *, lease_s: float
     _SAGAS.companion(node)
     if has_queue(node):
         await extend_leases(node, names, lease_s=lease_s)
-
-
-def extend(node: ServiceHandle, names: Sequence[TaskName], *, lease_s: float = LEASE_S) -> None:
-    """Extend leases as `keep` does, but without waiting until that is stored."""
-    _check_lease(lease_s)
-    _SAGAS.companion(node)
-    if has_queue(node):
-        extend_soon(node, [*names], lease_s=lease_s)
 
 
 async def find_task(node: ServiceHandle, name: TaskName) -> TaskView | None:

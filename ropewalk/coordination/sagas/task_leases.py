@@ -19,7 +19,7 @@ import msgspec
 from ropewalk.coordination.jobs import messages as jobs
 from ropewalk.coordination.jobs.client import AWAIT_JOBS, SUFFIX, AwaitJobs, queue_of, read, submit
 from ropewalk.coordination.sagas.messages import GetTasks, TaskName, TaskView
-from ropewalk.coordination.sagas.task_jobs import ARGUMENTS, PAUSE_MAX_S, PAUSE_S, QUEUE_PREFIX, job_of
+from ropewalk.coordination.sagas.task_jobs import ARGUMENTS, QUEUE_PREFIX, job_of
 from ropewalk.coordination.sagas.task_mirror import CATCH_UP_S, chunks, mirrors_of, request_catch_up
 from ropewalk.core.codec import encode_value
 from ropewalk.core.limits import DEADLINE_DEFAULT_S
@@ -184,12 +184,6 @@ async def end_job(node: ServiceHandle, id_: str) -> None:
         elif job is not None and not job.attempts[-1].worker:
             result = jobs.AttemptResult(id_, job.attempts[-1].number, jobs.AttemptOutcome.DONE)
             await submit(node, jobs.Poll("", [job.queue], 0, 1, results=[result]), deadline_s=_END_S)
-
-
-def pause_s(attempts: int, *, jitter_percent: int = 0) -> float:
-    """Return the `lease_s` with which to give back a task that has failed `attempts` times."""
-    doubled: int = PAUSE_S * 2 ** min(attempts - 1, PAUSE_MAX_S)
-    return min(doubled, PAUSE_MAX_S) * (100 + jitter_percent) / 100
 
 
 def _milliseconds(seconds: float) -> int:

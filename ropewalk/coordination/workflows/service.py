@@ -27,7 +27,7 @@ from ropewalk.coordination.jobs.schedules import Schedule
 from ropewalk.coordination.jobs.service import DROPPED_QUEUES, with_jobs
 from ropewalk.coordination.jobs.shard_marks import shard_of
 from ropewalk.coordination.jobs.value_sizes import size_problem
-from ropewalk.coordination.jobs.worker import SETTLED, Handler, JobKind, WorkerContext, running_jobs
+from ropewalk.coordination.jobs.worker import SETTLED, Handler, JobKind, WorkerContext
 from ropewalk.coordination.workflows import direct_starts, incidents, overdue, repeated_starts
 from ropewalk.coordination.workflows.activation import Workflows, activate
 from ropewalk.coordination.workflows.client import RUN_TERMS, SUFFIX
@@ -259,16 +259,6 @@ def workflow_kinds(
         JobKind(queue_settings(name), wrap(handle), has_grace=False, weight=_WEIGHT, close=clients.close)
         for name in named
     ]
-
-
-async def run_workflows(
-    node: ServiceHandle, own: ServiceHandle, *, workflows: Workflows, kept_s: int = WORKFLOWS_KEPT_S
-) -> None:
-    """Run workflows in an additional worker, until cancelled. Since `own` sets the retention, `kept_s` is unused."""
-    del kept_s
-    async with running_jobs(node, workflow_kinds(workflows.values())):
-        await _adopt_old_runs(node, own)
-        await asyncio.Event().wait()
 
 
 def job_step(kind: JobKind) -> StepTarget[Any]:

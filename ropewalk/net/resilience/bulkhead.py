@@ -40,10 +40,6 @@ class Bulkhead:
         self._running_max = running_max
         self._waiting_max = waiting_max
 
-    def has_room(self) -> bool:
-        """Return True if a new call would run or be queued, not refused."""
-        return self.runs_next or self.waiting < self._waiting_max
-
     @property
     def runs_next(self) -> bool:
         """True if a call would run at once."""

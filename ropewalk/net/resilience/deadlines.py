@@ -21,8 +21,6 @@ from typing import Final
 
 import msgspec
 
-from ropewalk.core.limits import DEADLINE_MAX_S
-from ropewalk.errors import Rejected
 from ropewalk.net.resilience.limits import HOP_LEAST_S, HOP_MARGIN_S
 
 HEADER: Final = "Ropewalk-Deadline"
@@ -59,14 +57,3 @@ class Deadline(msgspec.Struct, frozen=True, order=True):
 def deadline_in(seconds: float, *, now_s: float) -> Deadline:
     """Return a deadline `seconds` from now."""
     return Deadline(now_s + seconds)
-
-
-def read_header(text: str, *, now_s: float) -> Deadline:
-    """Parse a deadline header. Raises Rejected if it is invalid or out of range."""
-    try:
-        seconds = float(text)
-    except ValueError:
-        seconds = math.nan
-    if not HOP_LEAST_S <= seconds <= DEADLINE_MAX_S:
-        raise Rejected(f"Invalid {HEADER} {text!r}. Use seconds, {HOP_LEAST_S} to {DEADLINE_MAX_S}.")
-    return deadline_in(seconds, now_s=now_s)

@@ -135,11 +135,6 @@ def proof_of(secret: str, about: str, nonce: str, body: bytes) -> str:
     return f"{nonce} {hmac.digest(secret.encode(), _signed(about, nonce, body), 'sha256').hex()}"
 
 
-def proof_of_answer(secret: str, asked: str, body: bytes) -> str:
-    """Return the Ropewalk-Proof header for a response. `asked` is the request's proof header."""
-    return proof_of(secret, _ANSWER, asked.partition(" ")[0], body)
-
-
 def is_proven(secret: str, about: str, proof: str, body: bytes) -> bool:
     """Return True if `proof` shows that the body's sender has the secret."""
     return hmac.compare_digest(proof.encode(), proof_of(secret, about, proof.partition(" ")[0], body).encode())

@@ -3,7 +3,7 @@
 The log is read again from the first record, with an independent implementation of the chain's rule. A replica applies
 it, and a small oracle gives the expected replies.
 
-Promise:    `check_history` raises Broken if an acknowledged request is lost, took effect twice or got a reply that
+Promise:    `LogReplay` raises Broken if an acknowledged request is lost, took effect twice or got a reply that
             its position in the log does not give; if a read saw what its level forbids; if two replicas differ.
 Not given:  that a request takes effect once if it is repeated after its id's retention period.
 Checked by: tests/testing/canaries/
@@ -224,20 +224,6 @@ class _Observed:
         self.requests, self.messages, self.ids_kept_ns = batch.requests, batch.messages, batch.ids_kept_ns
         self.outcome = self._machine.apply(batch)
         return self.outcome
-
-
-def check_history(
-    history: History, payloads: Sequence[bytes], machine: Machine, *, judge: Oracle | None = None
-) -> LogReplay:
-    """Check the clients' history against every record that was ever appended.
-
-    Raises Broken, or Bug where the machine itself is wrong.
-    """
-    reading = LogReplay(payloads, machine, judge=judge, history=history)
-    while reading.next is not None:
-        reading.step()
-    reading.finish()
-    return reading
 
 
 def _replies_to(fresh: Sequence[Request], requests: Sequence[Request], replies: Sequence[Reply]) -> list[bytes]:

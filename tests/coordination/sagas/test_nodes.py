@@ -7,9 +7,10 @@ from contextlib import asynccontextmanager
 
 from msgspec.structs import replace
 
-from ropewalk.coordination.sagas.client import extend, keep, take, wait_saga
+from ropewalk.coordination.sagas.client import keep, take, wait_saga
 from ropewalk.coordination.sagas.messages import TaskView
 from ropewalk.coordination.sagas.state import State
+from ropewalk.coordination.sagas.task_leases import extend_soon
 from ropewalk.coordination.sagas.worker import working
 from ropewalk.runtime.node.node import Node, open_node
 from ropewalk.runtime.service.service import Service
@@ -86,10 +87,10 @@ def test_a_program_for_one_node_extends_and_gives_back_its_tasks_on_any_node_of_
             for node, other in (nodes, reversed(nodes)):
                 [task] = await take(node, ["charge"], lease_s=10, wait_s=5)
                 await passed(8)
-                extend(node, [task.name], lease_s=10)
+                extend_soon(node, [task.name], lease_s=10)
                 assert await take(other, ["charge"], wait_s=8) == []
-                extend(node, [task.name], lease_s=30)
-                extend(node, [task.name], lease_s=0.001)
+                extend_soon(node, [task.name], lease_s=30)
+                extend_soon(node, [task.name], lease_s=0.001)
                 assert [each.name for each in await take(other, ["charge"], lease_s=1, wait_s=1)] == [task.name]
 
     run_virtual(main())

@@ -11,10 +11,11 @@ import msgspec
 import pytest
 
 from ropewalk.coordination.sagas import worker as workers
-from ropewalk.coordination.sagas.client import answer, compensate, extend, run, saga, start, take, tasks, wait_saga
+from ropewalk.coordination.sagas.client import answer, compensate, run, saga, start, take, tasks, wait_saga
 from ropewalk.coordination.sagas.definition import Saga
 from ropewalk.coordination.sagas.messages import TaskView
 from ropewalk.coordination.sagas.state import State
+from ropewalk.coordination.sagas.task_leases import extend_soon
 from ropewalk.coordination.sagas.worker import working
 from ropewalk.core.event_feed import Feed
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
@@ -113,7 +114,7 @@ def test_a_task_is_given_to_one_at_a_time_until_his_lease_is_over() -> None:
         assert {first.id, second.id} == {"t1", "t2"}
         assert await take(node, ["charge"]) == []
         await passed(20)
-        extend(node, [first.name], lease_s=25)
+        extend_soon(node, [first.name], lease_s=25)
         await passed(20)
         assert await take(node, ["charge"]) == []
         [again] = await take(node, ["charge"], wait_s=60)
@@ -288,7 +289,7 @@ def test_a_caller_that_is_cancelled_keeps_no_task_for_its_long_lease(turns: int)
                 await asyncio.sleep(0)
             taking.cancel()
         if not taking.cancelled():
-            extend(node, [task.name for task in taking.result()], lease_s=0.001)
+            extend_soon(node, [task.name for task in taking.result()], lease_s=0.001)
         assert [each.id for each in await take(node, ["charge"], wait_s=31)] == ["t1"]
 
     in_virtual_time(story)

@@ -9,9 +9,10 @@ from typing import cast
 import pytest
 
 from ropewalk import Flow, open_node, with_workflows
+from ropewalk.coordination.jobs import running_jobs
 from ropewalk.coordination.workflows.client import answer, start, wait_workflow, workflow
 from ropewalk.coordination.workflows.replay import workflow_of
-from ropewalk.coordination.workflows.service import run_workflows
+from ropewalk.coordination.workflows.service import workflow_kinds
 from ropewalk.coordination.workflows.state import State, What
 from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.host.tasks import open_tasks
@@ -122,12 +123,12 @@ def test_a_run_goes_on_when_another_node_takes_over() -> None:
         async with shop(both) as node, open_tasks() as tasks:
             await start(node, "both", None, id_="r1")
             await passed(1)
-            own = node.companions["shop-workflows"]
 
             async def other() -> None:
                 # The first one takes the runs back when it notices.
                 with suppress(NotAccepted):
-                    await run_workflows(node, own, workflows={"both": workflow_of(both)}, kept_s=60)
+                    async with running_jobs(node, workflow_kinds([workflow_of(both)])):
+                        await asyncio.Event().wait()
 
             taking_over = tasks.create_task(other())
             assert (await wait_workflow(node, "r1", deadline_s=60)).result == 7

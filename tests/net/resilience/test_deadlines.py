@@ -6,9 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ropewalk.errors import Rejected
 from ropewalk.net.resilience import deadlines
-from ropewalk.net.resilience.deadlines import Deadline, deadline_in, read_header
+from ropewalk.net.resilience.deadlines import Deadline, deadline_in
 from ropewalk.net.resilience.limits import HOP_MARGIN_S
 from tests.net.resilience.tables import Row, rows_of
 
@@ -79,16 +78,10 @@ def test_a_deadline_never_grows_on_its_way_through_machines_whose_clocks_differ(
         onward = deadline.for_next_hop(now_s)
         if onward.has_passed(now_s):
             break
-        now_s, deadline = clock_s, read_header(onward.header(now_s), now_s=clock_s)
+        now_s, deadline = clock_s, deadline_in(float(onward.header(now_s)), now_s=clock_s)
         assert deadline.left_s(now_s) <= real_left_s + 1e-6
     assert deadline.left_s(now_s) <= seconds
 
 
 def test_the_header_is_seconds_rounded_down() -> None:
     assert Deadline(12.3459).header(0.0) == "12.345"
-
-
-@pytest.mark.parametrize("text", ["", "soon", "0", "-1", "301", "nan", "inf"])
-def test_a_header_that_says_no_time_is_rejected(text: str) -> None:
-    with pytest.raises(Rejected, match="Invalid Ropewalk-Deadline"):
-        read_header(text, now_s=0.0)

@@ -6,7 +6,7 @@ import pytest
 
 from ropewalk.systems.clinical.fhir.codec import read
 from ropewalk.systems.clinical.machine.versions import Denial, ResourceVersion, merged, packed, unpacked, version_id
-from ropewalk.systems.clinical.site.resources import change_of, json_of, references_in, resource_in
+from ropewalk.systems.clinical.site.resources import change_of, json_of, resource_in
 from tests.systems.clinical.sites import consent, observation, patient
 
 A = ResourceVersion(2, "aa", 1_000, b"a")
@@ -69,7 +69,7 @@ def test_references_are_renamed_and_texts_are_not() -> None:
     resource = observation("1", about="x", note=[{"text": '"reference":"Patient/x"'}])
     change = change_of(resource, "1", renamed={"Patient/x": "Patient/7"})
     found = resource_in((ResourceVersion(1, "aa", 0, change.content, change.start),))
-    assert references_in(found) == ["Patient/7"]
+    assert found["subject"] == {"reference": "Patient/7"}
     assert found["note"] == resource["note"]
 
 

@@ -7,7 +7,7 @@ from ropewalk.core.chain import Head, Position
 from ropewalk.core.codec import Kind, Record, encode_record, encode_value
 from ropewalk.core.mailbox import Retention
 from ropewalk.core.reply_store import ReplyStore
-from ropewalk.testing.checkers.history import Broken, History, check_history
+from ropewalk.testing.checkers.history import Broken, History, LogReplay
 from tests.runtime.counter import Add, counter, request
 
 PERIOD_NS = 256_000
@@ -23,8 +23,11 @@ def times_applied(*requests_at) -> int:
         payload, checksum = encode_record(Record(kind, 1, 1, time_ns, head, bytes(16), requests, notes))
         payloads.append(payload)
         head = Head(Position(len(payloads)), checksum)
-    machine = check_history(History(), payloads, counter()).machine
-    return msgspec.msgpack.decode(machine.read(encode_value("a")))
+    replay = LogReplay(payloads, counter(), judge=None, history=History())
+    while replay.next is not None:
+        replay.step()
+    replay.finish()
+    return msgspec.msgpack.decode(replay.machine.read(encode_value("a")))
 
 
 def test_a_repeat_within_the_period_gets_the_first_answer() -> None:

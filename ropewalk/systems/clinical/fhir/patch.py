@@ -19,7 +19,6 @@ from ropewalk.systems.clinical.fhir.limits import DEPTH_MAX, PATCH_BYTES_MAX, PA
 _INDEX: Final = re.compile("0|[1-9][0-9]{0,8}")
 _END: Final = "-"
 _VALUED: Final = frozenset(("add", "replace", "test"))
-_FROM: Final = frozenset(("move", "copy"))
 
 
 class Unpatchable(ValueError):

@@ -14,7 +14,7 @@ from ropewalk.systems.clinical.fhir.codec import Resource, read, read_roughly, w
 from ropewalk.systems.clinical.fhir.index_entries import DAY_MS, time_span
 from ropewalk.systems.clinical.machine.messages import Change
 from ropewalk.systems.clinical.machine.versions import Denial, Versions, instant, is_conflict, text_of, unpacked
-from ropewalk.systems.clinical.site.links import references_of, relinked
+from ropewalk.systems.clinical.site.links import relinked
 from ropewalk.systems.clinical.site.outcomes import Refused
 from ropewalk.systems.clinical.site.unsupported import INSTRUCTIONS, unsupported_in
 
@@ -80,11 +80,6 @@ def change_of(
         raise Refused(HTTPStatus.UNPROCESSABLE_ENTITY, problems)
     denials = tuple(_denials_of(read_roughly(told))) if type_ == "Consent" else ()
     return Change(key, content, len(beginning), tuple(patients), denials, seen)
-
-
-def references_in(resource: Resource) -> list[str]:
-    """Return the references of a resource, each once."""
-    return references_of(write(resource))
 
 
 def resource_in(versions: Versions) -> Resource:

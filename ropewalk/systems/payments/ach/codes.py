@@ -77,8 +77,6 @@ for _code, (_side, _purpose) in TRANSACTION_CODES.items():
     SIDES[_code] = _side
     PURPOSES[_code] = _purpose
 
-ACCOUNT_KINDS: Final = {2: "checking", 3: "savings", 4: "general ledger", 5: "loan"}
-
 
 def return_code_of(transaction_code: int) -> int:
     """Return the transaction code under which an entry of `transaction_code` is returned or corrected."""

@@ -22,7 +22,6 @@ Lines = NDArray[np.int64]
 
 BLANK: Final = 32
 ZERO: Final = 48
-NINE: Final = 57
 _POWERS: Final = np.array([10**each for each in reversed(range(20))], np.uint64)
 _CHUNK_ROWS: Final = 16_384
 """Records processed at a time: 1.5 MB, which fits in a core's cache and limits memory use."""

@@ -76,10 +76,6 @@ class Layout:
     def __contains__(self, name: str) -> bool:
         return name in self._by_name
 
-    def field_at(self, column: int) -> Field:
-        """Return the field that covers `column`, counted from 0."""
-        return next(field for field in self.fields if field.start <= column < field.stop)
-
     def write(self, values: Mapping[str, str | int]) -> bytes:
         """Build a record from `values`. An omitted field is blank, or zeros if it is numeric."""
         unknown = [name for name in values if name not in self._by_name]

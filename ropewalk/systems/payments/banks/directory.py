@@ -3,7 +3,7 @@
 Checked by: tests/systems/payments/banks/test_directory.py
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from enum import IntEnum
 from typing import Final
 
@@ -211,11 +211,6 @@ def is_routing_number(text: str) -> bool:
 def short_name(name: str) -> bytes:
     """Encode a name, truncated to fit an account row."""
     return name.encode("latin-1", "replace")[: ACCOUNT["name"].itemsize]
-
-
-def account_rows(accounts: Sequence[tuple[int, bytes, bytes, AccountKind, bool, bool]]) -> Rows:
-    """Build account rows from (institution, number, name, kind, is_corporate, has_overdraft) tuples."""
-    return np.array([(*account, Restriction.NONE) for account in accounts], ACCOUNT)
 
 
 def _keys(rows: Rows) -> Keys:

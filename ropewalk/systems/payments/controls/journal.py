@@ -14,8 +14,6 @@ from ropewalk.storage import SegmentStore, audit_journal
 from ropewalk.systems.payments.controls.limits import CONTROLS_MAX, JOURNAL_PIECE
 from ropewalk.systems.payments.controls.messages import ControlView
 
-NO_ACCOUNT = ("", "")
-
 _OF_NEW_SHARDS: Final = 2**32
 """The size of the number range of each shard that is added later.
 

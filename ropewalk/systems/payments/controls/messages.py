@@ -140,7 +140,6 @@ decode_command: Final = _COMMANDS.decode
 decode_query: Final = _QUERIES.decode
 decode_reply: Final = msgspec.msgpack.Decoder(cast("type[AnyReply]", AnyReply)).decode
 decode_views: Final = msgspec.msgpack.Decoder(list[ControlView]).decode
-decode_account: Final = msgspec.msgpack.Decoder(AccountControls).decode
 
 
 def encode(said: AnyCommand | AnyQuery) -> bytes:

@@ -69,10 +69,6 @@ class HeldFiles:
         """Return the waiting file with this checksum, or None."""
         return next((file for file in self if file.state is Held.WAITING and file.checksum == checksum), None)
 
-    def content(self, file: HeldFile) -> bytes:
-        """Return the content of a held file that awaits a decision."""
-        return bytes(self._shelf.get(_blob(file.number)))
-
     def incoming(self, file: HeldFile) -> IncomingFile:
         """Return a waiting file, to submit it."""
         return IncomingFile([self._shelf.get(_blob(file.number))], self._ahead.get(file.number))

@@ -91,10 +91,6 @@ class Uploads:
             del self._ahead[upload]
         return IncomingFile(views, ahead if count <= len(views) else None)
 
-    def content(self, upload: bytes, parts: int) -> bytes:
-        """Join the received parts numbered below `parts`."""
-        return bytes(self.file(upload, parts))
-
     def part(self, upload: bytes, part: int) -> bytes:
         """Return one received part."""
         return bytes(self._view(upload, part))

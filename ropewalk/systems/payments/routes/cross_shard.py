@@ -24,12 +24,12 @@ from ropewalk.core import NO_ID, Request, VectorClock
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected, RopewalkError
 from ropewalk.http import CallOptions, submit_requests
 from ropewalk.net import DEFAULT_PRIORITY, Priority
-from ropewalk.runtime import ServiceHandle
+from ropewalk.runtime import ServiceHandle, merge_tokens
 from ropewalk.storage import STRONG
 from ropewalk.systems.payments.banks.addresses import shards_of
 from ropewalk.systems.payments.ledger.commands import COMMANDS, Operation, decode, decode_reply, encode
 from ropewalk.systems.payments.ledger.layout import ID, RESULT, Rows, TransferFlags
-from ropewalk.systems.payments.routes.ledger_reads import find_transfers, is_decided, joined, place_of
+from ropewalk.systems.payments.routes.ledger_reads import find_transfers, is_decided, place_of
 from ropewalk.systems.payments.shards import messages as between
 from ropewalk.systems.payments.shards.coordinator import NUMBER_MASK, subject_of
 from ropewalk.systems.payments.shards.sharded_ledger import check_command_at
@@ -144,7 +144,7 @@ async def _all(
         raise OutcomeUnknown(f"Some rows took effect, and some did not. Send all of them again ({failed[0]}).")
     if failed:
         raise next((each for each in failed if isinstance(each, OutcomeUnknown)), failed[0])
-    return results, joined(tokens)
+    return results, merge_tokens(tokens)
 
 
 async def _tried(service: ServiceHandle, part: _Part, terms: CallOptions) -> tuple[Rows, VectorClock] | RopewalkError:

@@ -126,10 +126,6 @@ class Desk:
     def __init__(self, schemas: Schemas | None) -> None:
         self._schemas = schemas
 
-    def read(self, content: bytes, *, sender: str = "") -> Envelope:
-        """Parse an ISO 20022 request body. Raises Problem (422) with all its faults."""
-        return self._parse(content, sender=sender)[1]
-
     def _parse(self, content: bytes, *, sender: str) -> tuple[Parts, Envelope]:
         try:
             parts = Parts(parse(content))

@@ -193,12 +193,6 @@ async def status_of(
     return await look(service, http, ask_for.AskStatus(request), kind=StatusReport, shard=0)
 
 
-async def shard_of(service: ServiceHandle, http: HttpRequest, uetr: str) -> int:
-    """Return the shard of `locate`, or the first shard if the caller has no such payment."""
-    sides = await _sides_of(service, http, uetr)
-    return sides[0].shard if sides else 0
-
-
 async def locate(
     service: ServiceHandle, http: HttpRequest, uetr: str, *, as_creditor: bool = False
 ) -> tuple[int, str]:

@@ -24,8 +24,8 @@ from ropewalk import AtLeast
 from ropewalk.core import PartitionId, VectorClock
 from ropewalk.errors import NotAccepted
 from ropewalk.http import CallOptions
-from ropewalk.runtime import ServiceHandle, ask_all, merge_tokens
-from ropewalk.storage import STRONG, ReadLevel
+from ropewalk.runtime import ServiceHandle, ask_all
+from ropewalk.storage import STRONG
 from ropewalk.systems.payments.banks.addresses import shards_of
 from ropewalk.systems.payments.instant import messages as instant
 from ropewalk.systems.payments.ledger.commands import QUERIES, Operation, decode_reply, encode
@@ -38,14 +38,6 @@ _NOTHING: Final = encode(Operation.LOOKUP_ACCOUNTS, np.zeros(1, ID))
 
 _REVERSED: Final = 1
 _POLL_S: Final = 0.005
-
-joined: Final = merge_tokens
-"""A local alias of `merge_tokens`."""
-
-
-def sees(level: ReadLevel, *, deadline_s: float) -> CallOptions:
-    """Return the call options for a read at `level`, with one deadline for all shards."""
-    return CallOptions.within(deadline_s, level=level)
 
 
 async def read(

@@ -33,14 +33,11 @@ def bank_of(caller: Caller | None) -> str | None:
     return None if caller is None else caller.only.get(BANK)
 
 
-def check_file_senders(caller: Caller | None, upload: Upload) -> None:
-    """Raise Problem (403) if an ACH file has a batch of another bank, or another bank as its immediate origin."""
-    for _ in check_file_senders_in_steps(caller, upload):
-        pass
-
-
 def check_file_senders_in_steps(caller: Caller | None, upload: Upload) -> Iterator[None]:
-    """Check as `check_file_senders` does, and yield after each part of the file."""
+    """Raise Problem (403) if an ACH file has a batch of another bank, or another bank as its immediate origin.
+
+    Yields after each part of the file.
+    """
     if bank_of(caller) is None:
         return
     for senders in _senders_by_part(upload):

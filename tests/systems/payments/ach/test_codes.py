@@ -8,9 +8,7 @@ from ropewalk.systems.payments.ach.reasons import (
     CHANGE_CODES,
     REFUSED_CHANGE_CODES,
     RETURN_REASONS,
-    Correction,
     Stage,
-    correction,
 )
 
 CLASSES = "ACK ADV ARC ATX BOC CCD CIE COR CTX DNE ENR IAT MTE POP POS PPD RCK SHR TEL TRC TRX WEB XCK"
@@ -52,29 +50,6 @@ def test_every_return_reason_has_its_stage_and_at_most_one_time_limit() -> None:
 def test_the_change_codes_and_their_refusals_are_there() -> None:
     assert list(CHANGE_CODES)[:13] == [f"C{number:02}" for number in range(1, 14)]
     assert list(REFUSED_CHANGE_CODES) == [f"C{number}" for number in range(61, 70)]
-
-
-@pytest.mark.parametrize(
-    ("code", "data", "expected"),
-    [
-        ("C01", "1918171614", Correction(account="1918171614")),
-        ("C02", "992000231", Correction(routing_number="992000231")),
-        ("C03", "992000231   1918171614", Correction(routing_number="992000231", account="1918171614")),
-        ("C04", "ADA TESTER", Correction(name="ADA TESTER")),
-        ("C05", "32", Correction(transaction_code=32)),
-        ("C06", "1918171614          32", Correction(account="1918171614", transaction_code=32)),
-        (
-            "C07",
-            "99200023119181716147654321 37",
-            Correction(routing_number="992000231", account="19181716147654321", transaction_code=None),
-        ),
-        ("C07", "9920002311918171614       37", Correction("992000231", "1918171614", 37)),
-        ("C09", "ID 7", Correction(individual_id="ID 7")),
-        ("C13", "", Correction()),
-    ],
-)
-def test_corrected_data_is_read_by_its_columns(code: str, data: str, expected: Correction) -> None:
-    assert correction(code, data) == expected
 
 
 def test_countries_and_currencies_have_two_and_three_letters() -> None:

@@ -48,7 +48,7 @@ def test_an_empty_record_has_94_characters_and_its_literals(layout: Layout) -> N
     record = layout.write({})
     assert len(record) == RECORD_LENGTH
     assert record.isascii()
-    assert [layout.field_at(column).name for column in (0, 93)] == [layout.fields[0].name, layout.fields[-1].name]
+    assert (layout.fields[0].start, layout.fields[-1].stop) == (0, RECORD_LENGTH)
 
 
 def test_numbers_are_filled_with_zeros_and_text_with_blanks() -> None:

@@ -1,5 +1,6 @@
 """Limits, freezes and reversals in two shards: what they keep from happening, and that they are listed."""
 
+import msgspec
 import pytest
 
 from ropewalk.errors import Rejected
@@ -14,7 +15,6 @@ from ropewalk.systems.payments.controls.messages import (
     Refused,
     SetLimits,
     Unfreeze,
-    decode_account,
     decode_views,
     encode,
 )
@@ -29,6 +29,9 @@ HOUR_S = 3_600
 @pytest.fixture
 def banks() -> Banks:
     return Banks()
+
+
+decode_account = msgspec.msgpack.Decoder(AccountControls).decode
 
 
 def test_no_more_leaves_at_once_than_the_limit(banks: Banks) -> None:

@@ -38,7 +38,7 @@ from ropewalk.systems.payments.ledger.layout import ACCOUNT, TRANSFER, get, ids_
 from ropewalk.systems.payments.processing.messages import encode_query
 from ropewalk.systems.payments.routes.cards import card_operations
 from ropewalk.systems.payments.routes.cross_shard import create, waits
-from ropewalk.systems.payments.routes.ledger_reads import look_up, sees, take_cut
+from ropewalk.systems.payments.routes.ledger_reads import look_up, take_cut
 from ropewalk.systems.payments.service import payments_with
 from ropewalk.systems.payments.shards.messages import CutAnswer, TakeCut
 from ropewalk.systems.payments.shards.messages import encode as encode_between
@@ -154,7 +154,7 @@ async def half_way(
 
 
 def strongly() -> CallOptions:
-    return sees(STRONG, deadline_s=10.0)
+    return CallOptions.within(10.0, level=STRONG)
 
 
 async def balance(node: Node, number: int, terms: CallOptions | None = None) -> int:
@@ -167,7 +167,9 @@ def test_whoever_has_seen_one_half_waits_for_the_other() -> None:
         async with half_way() as (node, lane, paid):
             await paid
             assert await balance(node, A) == -10
-            assert await balance(node, B, sees(Stale(60.0), deadline_s=10.0)) == 0, "a stale read shows what is there"
+            assert await balance(node, B, CallOptions.within(10.0, level=Stale(60.0))) == 0, (
+                "a stale read shows what is there"
+            )
             async with asyncio.TaskGroup() as tasks:
                 other = tasks.create_task(balance(node, B))
                 for _ in range(50):
@@ -183,7 +185,7 @@ def test_a_strong_read_does_not_wait_longer_than_it_may() -> None:
     async def main() -> None:
         async with half_way() as (node, _, _paid):
             with pytest.raises(NotAccepted):
-                await balance(node, B, sees(STRONG, deadline_s=0.05))
+                await balance(node, B, CallOptions.within(0.05, level=STRONG))
 
     asyncio.run(main())
 

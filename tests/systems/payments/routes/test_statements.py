@@ -23,7 +23,6 @@ from ropewalk.systems.payments.banks.views import AccountView, StatementLine, St
 from ropewalk.systems.payments.iso20022 import samples
 from ropewalk.systems.payments.processing.views import PurposeView
 from ropewalk.systems.payments.routes import remittance, statements
-from ropewalk.systems.payments.routes.ledger_reads import sees
 from ropewalk.systems.payments.service import payments
 from tests import patient_httpx as httpx
 from tests.runtime.elsewhere import led_elsewhere
@@ -202,7 +201,7 @@ def test_all_shards_are_asked_at_once_what_payments_were_for(monkeypatch: pytest
             return encode_value([PurposeView(shard, 0, "ROPE", "ADA", "", "", "", [f"{shard}"])]), VectorClock()
 
         monkeypatch.setattr(remittance, "read", read)
-        caller = sees(STRONG, deadline_s=0.5)
+        caller = CallOptions.within(0.5, level=STRONG)
         service = cast(ServiceHandle, SimpleNamespace(partitions=[None] * shards, homes=0, partition_of=lambda _: 0))
         account = AccountView(0, "", HARBOR, "1", "ADA", "checking", False, False, "none", 0, 0)
         lines = [StatementLine(0, "", 1, pending=False, what="", file=file, row=0) for file in range(shards)]

@@ -7,13 +7,14 @@ from typing import Any
 
 from ropewalk.core.machine import NO_ID
 from ropewalk.core.partitioning import PartitionId
+from ropewalk.http import CallOptions
 from ropewalk.runtime.node.node import Node
 from ropewalk.storage.local.memory import MemorySegmentStore
 from ropewalk.storage.ports.read_levels import STRONG
 from ropewalk.systems.payments.ledger.commands import Operation, encode
 from ropewalk.systems.payments.ledger.layout import ACCOUNT, TRANSFER, get, ids_of, rows_of
 from ropewalk.systems.payments.routes.cross_shard import create, create_together, waits
-from ropewalk.systems.payments.routes.ledger_reads import look_up, sees
+from ropewalk.systems.payments.routes.ledger_reads import look_up
 from ropewalk.systems.payments.service import payments_with
 from tests.killed import Story, die_at_each_record
 from tests.systems.payments.shards.town import account, name_of, transfer
@@ -69,7 +70,9 @@ async def look(node: Node) -> dict[str, Any]:
 
 async def _balances(node: Node) -> list[int]:
     """What both have; raises AssertionError if something is held."""
-    rows, _ = await look_up(node, Operation.LOOKUP_ACCOUNTS, ids_of([A, B]), terms=sees(STRONG, deadline_s=60))
+    rows, _ = await look_up(
+        node, Operation.LOOKUP_ACCOUNTS, ids_of([A, B]), terms=CallOptions.within(60, level=STRONG)
+    )
     assert not rows["debits_pending_low"].any()
     assert not rows["credits_pending_low"].any()
     return [get(row, "credits_posted") - get(row, "debits_posted") for row in rows]

@@ -80,10 +80,6 @@ def boolean(value: object) -> None:
         raise Wrong(f"must be true or false, and is {shown(value)}")
 
 
-def anything(_: object) -> None:
-    """Accept any value."""
-
-
 def an_object(value: object) -> None:
     """Accept a JSON object."""
     if not isinstance(value, dict):
