@@ -25,7 +25,6 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from hashlib import sha256
 from http import HTTPStatus
-from ipaddress import ip_address
 from typing import Any, Final
 from urllib.parse import parse_qsl, unquote, urlsplit
 
@@ -65,6 +64,7 @@ from ropewalk.http.builtin_routes.purge_routes import PURGE_OPERATIONS
 from ropewalk.http.problems import Problem
 from ropewalk.http.requests import deadline_s_of
 from ropewalk.net.security.access_folder import AccessFolder
+from ropewalk.net.urls import is_address
 from ropewalk.runtime.service.guard import CachedCaller, CredentialSource
 from ropewalk.runtime.service.operations import Operation
 
@@ -209,7 +209,7 @@ class CachingGuard(ABC):
             name = urlsplit(f"//{host.decode('latin-1')}").hostname or ""
         except ValueError:
             name = ""
-        if not _is_address(name) and name not in (each.lower() for each in self.access.settings.hosts):
+        if not is_address(name) and name not in (each.lower() for each in self.access.settings.hosts):
             detail = f"This node is not {name[:100]!r}. Use its address, or add the name to `hosts` in access.toml."
             raise Problem(HTTPStatus.FORBIDDEN, "foreign_host", detail)
         if len(self._hosts) < _HOSTS_CACHED_MAX:
@@ -445,11 +445,3 @@ def _address_of(scope: Scope) -> str:
 
 def _seconds(time_ns: int | None) -> float:
     return math.inf if time_ns is None else time_ns / _S
-
-
-def _is_address(name: str) -> bool:
-    try:
-        ip_address(name)
-    except ValueError:
-        return False
-    return True

@@ -12,12 +12,12 @@ Checked by: tests/http/test_host_check.py
 from collections.abc import Iterable
 from contextlib import suppress
 from http import HTTPStatus
-from ipaddress import ip_address
 from typing import Final
 from urllib.parse import urlsplit
 
 from ropewalk.http.problems import Problem
 from ropewalk.http.public_urls import PROXY_HEADERS
+from ropewalk.net.urls import is_address
 
 _CACHED_MAX: Final = 64
 
@@ -43,7 +43,7 @@ class HostCheck:
         with suppress(ValueError):
             parts = urlsplit(f"//{name}")
             name, port = parts.hostname or "", parts.port or 80
-        if "." not in name or name.endswith(".localhost") or name == self._public_name or _is_address(name):
+        if "." not in name or name.endswith(".localhost") or name == self._public_name or is_address(name):
             if len(self.accepted) < _CACHED_MAX:
                 self.accepted.add(host)
             return None
@@ -51,11 +51,3 @@ class HostCheck:
             return None
         detail = f"This node is not {name[:100]!r}. Use its address, or start it with that name in --public-url."
         return Problem(HTTPStatus.FORBIDDEN, "foreign_host", detail)
-
-
-def _is_address(name: str) -> bool:
-    try:
-        ip_address(name)
-    except ValueError:
-        return False
-    return True

@@ -43,9 +43,15 @@ def split_servers_url(url: str) -> SplitResult:
     return urlsplit(f"{url[: found.start(1)]}servers{url[found.end(1) :]}")._replace(netloc=found[1])
 
 
-def is_local_host(host: str) -> bool:
-    """Return True for `localhost` and for loopback addresses."""
+def is_address(host: str) -> bool:
+    """Return True for an IP address, and False for a name."""
     try:
-        return host == "localhost" or ip_address(host).is_loopback
+        ip_address(host)
     except ValueError:
         return False
+    return True
+
+
+def is_local_host(host: str) -> bool:
+    """Return True for `localhost` and for loopback addresses."""
+    return host == "localhost" or (is_address(host) and ip_address(host).is_loopback)
