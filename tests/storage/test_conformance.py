@@ -16,11 +16,12 @@ from ropewalk.core.partitioning import PartitionId
 from ropewalk.storage.local.memory import MemoryEngine, MemorySegmentStore
 from ropewalk.storage.local.sqlite import SqliteEngine
 from ropewalk.storage.ports.engine import Engine
-from ropewalk.testing.machine_checks import check_batching, check_machine
+from ropewalk.testing.machine_checks import check_machine
 from ropewalk.testing.workloads.keyed_bank import Bank
 from ropewalk.testing.workloads.message_bank import ACCOUNTS, PLACES, Branches, Bring, Refund
 from tests.runtime.counter import Add, AddAt, counter
 from tests.storage.conformance.ports import ENGINE_CHECKS, EngineCheck, OpenEngine
+from tests.testing.batching import check_batching
 
 
 def memory(_: Path) -> OpenEngine:

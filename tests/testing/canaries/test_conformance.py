@@ -14,9 +14,10 @@ from ropewalk.core.machine import Batch, Message, Outcome, Received, Request
 from ropewalk.errors import Bug, Damaged
 from ropewalk.storage.local.memory import MemoryEngine, MemoryLog, MemorySegmentStore, MemorySnapshots
 from ropewalk.storage.ports.log import LogRecord
-from ropewalk.testing.machine_checks import check_batching, check_machine
+from ropewalk.testing.machine_checks import check_machine
 from tests.runtime.counter import Add, AddAt, counter, request
 from tests.storage.conformance.ports import ENGINE_CHECKS
+from tests.testing.batching import check_batching
 
 
 def broken_checks() -> list[str]:
