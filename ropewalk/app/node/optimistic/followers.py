@@ -1,7 +1,7 @@
 """A cluster's senders: each follower runs the commands that it receives on its own replica.
 
 Promise:    a follower whose code, Python or packages differ from the leader's only forwards. So does one in a
-            migration, split, purge or restore. A distant one reserves no time.
+            migration, split, purge or restore. A distant one reserves no time, and its backlog holds no calls back.
 Checked by: tests/app/node/optimistic/test_followers.py
 """
 
@@ -112,13 +112,13 @@ class FollowerPartition(AttemptingPartition):
 
     # The distance.
 
-    def _may_reserve(self, requests: int) -> bool:
+    def _is_distant(self) -> bool:
         if self._round_trip_s < _DISTANT_S:
-            return super()._may_reserve(requests)
+            return False
         if self._loop.time() >= self._probed_s + _PROBE_S:
             self._probed_s = self._loop.time()
             self._request(wire.encode(wire.Ping()), self._leader, self._timed(self._leader), start_task)
-        return False
+        return True
 
     async def _find_leader(self, logs: Sequence[str] = (), **limits: float) -> wire.LeaderResponse:
         began_s = self._loop.time()

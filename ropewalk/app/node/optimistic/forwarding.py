@@ -157,9 +157,13 @@ class AttemptingPartition(RemotePartition):
         """Return the head and the tables of an attempter's state, or None if only the leader may run commands."""
         raise NotImplementedError
 
+    def _is_distant(self) -> bool:
+        """Return True if a round trip to the leader takes long."""
+        return False
+
     def _may_reserve(self, requests: int) -> bool:
         """Return True if a batch is worth holding the leader's other calls for."""
-        return requests >= self.calls_min and self._loop.time() >= self._reserves_from_s
+        return not self._is_distant() and requests >= self.calls_min and self._loop.time() >= self._reserves_from_s
 
     def _note_validated(self, attempter: Attempter, validated: Validated) -> None:
         """Take note of the leader's response to a batch."""
@@ -354,8 +358,9 @@ class AttemptingPartition(RemotePartition):
             self._loop.call_soon(self._begin, batch.split_off(len(outcomes)), context=self._context)
         attempts = [each if type(each) is Attempt else None for each in outcomes]
         sent, spans = Attempts(attempts, head, ticket, attempter.replies is not None), batch.spans * any(batch.spans)
+        has_backlog = self.is_backlogged(Priority.INTERACTIVE) and not self._is_distant()
         codec = BatchCodec(
-            lambda plain: MARK + wire.encode(SubmitAttempts(plain, sent, spans, self._callers)),
+            lambda plain: MARK + wire.encode(SubmitAttempts(plain, sent, spans, self._callers, has_backlog)),
             partial(self._outcomes_of, batch, attempter, names[: len(outcomes)], outcomes),
             spans,
         )

@@ -107,6 +107,8 @@ class SubmitAttempts(msgspec.Struct, frozen=True, array_like=True, tag=True):
     """The trace context of each request, if any has one."""
     callers: int
     """The sender's calls in progress: see `runtime.partition.relief`."""
+    has_backlog: bool = False
+    """True if further interactive calls wait for room. Never for a distant sender, whose network is the cause."""
 
 
 class Validated(msgspec.Struct, frozen=True):

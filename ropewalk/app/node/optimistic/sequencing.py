@@ -33,6 +33,7 @@ from ropewalk.core.partition import Partition
 from ropewalk.core.proposal import Proposal
 from ropewalk.core.trace_context import Traced, runs_of
 from ropewalk.errors import RopewalkError
+from ropewalk.host.linger import Linger
 from ropewalk.net.request_batcher import BATCH_REQUESTS_MAX
 from ropewalk.net.resilience.admission import Priority
 from ropewalk.net.resilience.limits import ADMISSION_FLOOR
@@ -53,7 +54,16 @@ _SENDER_S: Final = 2.0
 """How long after its last batch a sender counts for the leader's limits."""
 
 _DEMAND_S: Final = 0.5
-"""How long a sender's report of calls beyond its window holds."""
+"""How long a sender's report of a backlog holds."""
+
+_OWN_SHARE: Final = 0.7
+"""The leader's own calls for each call of one waiting sender. Two senders and their leader are then equally busy."""
+
+_SATURATED: Final = 0.9
+"""The load from which the leader keeps to that share. The load is a moving average, and only approaches 1."""
+
+_EXCESS_S: Final = 0.1
+"""How long after a record the leader's own calls still wait for the senders' calls, which may never come."""
 
 _TICKET_RUNS: Final = 2**31
 """The first run number for tickets. A record's own runs have lower ones."""
@@ -101,7 +111,11 @@ class TimeOrderedQueue(CallQueue):
         """The batches in the queue that need their time, and have not run yet."""
         self._senders: dict[bytes, float] = {}
         """When each recent sender's last batch arrived."""
-        self._senders_wait_until_s = 0.0
+        self._waits_until_s: dict[bytes, float] = {}
+        """Until when each sender counts as having interactive calls that wait for room."""
+        self._own_excess, self._excess_until_s = 0.0, 0.0
+        """The leader's own answered calls beyond their share, which still take room, and until when."""
+        self._linger = Linger()
         self._batch_requests = 0
         """The part of the queue's requests that came in batches."""
 
@@ -177,7 +191,10 @@ class TimeOrderedQueue(CallQueue):
         """Note a sender's calls in progress. Those beyond its window wait there."""
         if callers > self.window(priority) and priority is not Priority.CRITICAL:
             self.admission.press(priority, now_s=self._now_s())
-            self._senders_wait_until_s = self._now_s() + _DEMAND_S
+
+    def note_backlog(self, sender: bytes) -> None:
+        """Note that a sender's interactive calls wait for room."""
+        self._waits_until_s[sender] = self._now_s() + _DEMAND_S
 
     def admit(
         self, requests: Sequence[Request], vet: Callable[[bytes], None], *, deadline_s: float, priority: Priority
@@ -192,7 +209,7 @@ class TimeOrderedQueue(CallQueue):
         # A sender has the leader's code, and attempts only what callers may send.
         unvetted = (each for each, attempt in zip(requests, requests.sent.attempts, strict=True) if attempt is None)
         answers = self._event_loop.create_future()
-        call = BatchCall(requests, self._now_s() + deadline_s, answers, span=trace.INVALID_SPAN)
+        call = BatchCall(requests, self._now_s() + deadline_s, answers, span=trace.INVALID_SPAN, priority=priority)
         self._admit(call, priority, vet, unvetted)
         return call
 
@@ -218,6 +235,8 @@ class TimeOrderedQueue(CallQueue):
     def finish(self, calls: Sequence[Call], *, took_s: float, append_s: float = 0.0) -> None:
         if self._senders and min(self._senders.values()) < self._now_s() - _SENDER_S:
             self._count_senders()
+        if self._waits_until_s:
+            self._count_shares(calls)
         super().finish(calls, took_s=took_s, append_s=append_s)
 
     def fail_all(self, *, waiting: RopewalkError, in_flight: RopewalkError) -> None:
@@ -244,6 +263,28 @@ class TimeOrderedQueue(CallQueue):
         self.peak_max = PEAK_MAX * (1 + len(self._senders))
         self.admission.share_among(1 + len(self._senders))
 
+    def _count_shares(self, answered: Sequence[Call]) -> None:
+        """Keep a saturated leader's own calls to their share, while those of several senders wait for room.
+
+        Own calls cost the leader four times as much. Equal windows don't limit them, since without a hop they use
+        their room several times as often. How much more often depends on the machines, so the calls are counted.
+        """
+        now_s = self._now_s()
+        waiting = self._waits_until_s = {sender: at_s for sender, at_s in self._waits_until_s.items() if at_s > now_s}
+        if len(waiting) < 2 or self._linger.load() < _SATURATED:
+            self._own_excess = 0.0
+            return
+        excess = self._own_excess
+        for call in answered:
+            if call.priority is not Priority.INTERACTIVE:
+                continue
+            if not isinstance(call.requests, AttemptedRequests):
+                excess += len(call.requests)
+            elif call.requests.sender in waiting:
+                excess -= len(call.requests) * _OWN_SHARE / len(waiting)
+        self._own_excess = min(max(excess, 0.0), self.window(Priority.INTERACTIVE))
+        self._excess_until_s = now_s + _EXCESS_S
+
     def _is_next(self, call: Call, priority: Priority) -> bool:
         if type(call) is not BatchCall or priority is Priority.CRITICAL:
             return super()._is_next(call, priority)
@@ -253,12 +294,13 @@ class TimeOrderedQueue(CallQueue):
 
     def _has_room(self, priority: Priority, requests: int, calls: int) -> bool:
         if priority is not Priority.CRITICAL and self._senders:
+            if self._own_excess and self._now_s() < self._excess_until_s:
+                # Admission control always takes a few calls. Only those with several requests depend on that.
+                if requests == calls:
+                    calls += int(self._own_excess)
+                requests += int(self._own_excess)
             # The senders' windows stay free for them.
-            window = self.window(priority)
-            requests += max(0, window * len(self._senders) - self._batch_requests)
-            if len(self._senders) > 1 and self._now_s() < self._senders_wait_until_s:
-                # Calls without a hop use their room twice as often, and cost the leader more.
-                requests += window // 2
+            requests += max(0, self.window(priority) * len(self._senders) - self._batch_requests)
         return super()._has_room(priority, requests, calls)
 
     def _release(self, calls: Collection[Call]) -> None:

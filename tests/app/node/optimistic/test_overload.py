@@ -11,17 +11,20 @@ from ropewalk.app.node.optimistic.forwarding import AttemptingPartition
 from ropewalk.errors import NotAccepted
 from ropewalk.net.disconnects import ClientConnection
 from ropewalk.net.resilience import admission
-from ropewalk.net.resilience.admission import Priority
+from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority
 from ropewalk.net.resilience.limits import ADMISSION_FLOOR
 from ropewalk.runtime.calls.dispatch import Dispatch
-from ropewalk.storage.local.shared_memory import CommonLog
-from ropewalk.testing.virtual_time import run_virtual
+from ropewalk.runtime.service.handles import Answers
+from ropewalk.storage.local.shared_memory import CommonLog, MemoryRpcTransport
+from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests import patient_httpx as httpx
 from tests.app.node.optimistic.test_followers import add, cluster, outcomes, requests_of, stamp, together, warm_up
 from tests.http.test_direct_commands import Counted
 from tests.runtime.replicas.test_replicas import passed
 
 CROWD = 1_024
+WINDOW = 288
+"""The room of each of three nodes, at the lowest limit."""
 
 
 def with_full_leader(monkeypatch, scenario, *, append_s):
@@ -81,16 +84,66 @@ def test_a_call_that_finds_no_room_in_time_is_refused_before_it_runs(monkeypatch
     with_full_leader(monkeypatch, scenario, append_s=0.4)
 
 
-def test_the_leaders_own_calls_get_half_a_window_while_those_of_its_followers_wait(monkeypatch):
-    async def scenario(nodes, _):
-        queue = nodes[0].partitions[0].call_queue
-        queue.note_demand(CROWD, Priority.INTERACTIVE)
-        own = asyncio.gather(together(nodes[0], requests_of(add, range(CROWD))))
-        await passed(0.01)
-        assert queue._requests == queue.window(Priority.INTERACTIVE) // 2 == 144
-        assert await own == [[1] * CROWD]
+def own_calls_beside_crowds(monkeypatch, *, followers=(1, 2), load=1.0, is_distant=False, priority=DEFAULT_PRIORITY):
+    """Return how many of a crowd on the leader are answered while each follower's crowd gets three windows."""
+    ask, answered = MemoryRpcTransport.ask, []
 
-    with_full_leader(monkeypatch, scenario, append_s=0.05)
+    async def slow_ask(transport, *arguments, **terms):
+        await passed(0.05)
+        return await ask(transport, *arguments, **terms)
+
+    async def scenario(nodes, _):
+        monkeypatch.setattr(MemoryRpcTransport, "ask", slow_ask)
+        virtual_loop().simulated_load, counts = load, Counter()
+
+        def send(node, calls):
+            def receive(_, outcomes):
+                counts[node] += sum(isinstance(outcome, Answers) for _, outcome in outcomes)
+
+            partition, terms = nodes[node].partitions[0], (60, priority if node else DEFAULT_PRIORITY)
+            for first in range(node * 10_000, node * 10_000 + calls, 32):
+                requests = requests_of(add, range(first, first + 32))
+                Dispatch(requests, [None] * 32, *terms, receive, asyncio.create_task).submit({partition: range(32)})
+
+        async def answers(calls):
+            for _ in range(1_000):
+                if min(counts[each] for each in followers) >= calls:
+                    return
+                await passed(0.002)
+            raise AssertionError(f"The calls have stalled: {counts}")
+
+        # A follower learns its window from its first answer.
+        for each in followers:
+            send(each, 32)
+        await answers(32)
+        for each in followers:
+            if is_distant:
+                nodes[each].partitions[0].remote._round_trip_s = 0.05
+            send(each, 5 * WINDOW)
+        # Its second window is the first to report a backlog.
+        await answers(32 + WINDOW + 1)
+        before = counts[1]
+        send(0, 5 * WINDOW)
+        await answers(before + 3 * WINDOW)
+        answered.append(counts[0])
+        # The followers' crowds end first, and then hold nothing back.
+        await passed(1)
+        assert counts[0] == 5 * WINDOW
+
+    with_full_leader(monkeypatch, scenario, append_s=0.002)
+    return answered[0]
+
+
+def test_a_saturated_leader_keeps_its_own_calls_to_their_share_while_those_of_its_followers_wait(monkeypatch):
+    share = 0.7 * 3 * WINDOW
+    assert share <= own_calls_beside_crowds(monkeypatch) <= share + WINDOW
+
+
+@pytest.mark.parametrize(
+    "case", [{"load": 0.5}, {"is_distant": True}, {"followers": [1]}, {"priority": Priority.BULK}], ids=min
+)
+def test_a_leader_does_not_hold_its_own_calls_back_in_vain(monkeypatch, case):
+    assert own_calls_beside_crowds(monkeypatch, **case) == 5 * WINDOW
 
 
 def test_a_critical_call_passes_the_crowd_on_every_node(monkeypatch):
