@@ -335,6 +335,25 @@ def test_a_row_keeps_its_unlisted_fields_as_an_argument_and_derived_ones_are_ind
         assert ([(each.total, each.first, each.edits) for each in test.rows(carts)], seen) == ([(7, 1, 2)], [(7, 1)])
 
 
+@pytest.mark.parametrize("style", ["after", "pydantic_dataclass", "dataclass", "struct"])
+def test_an_argument_of_scalars_is_derived_again_after_a_change_in_place(style):
+    def hook(row):
+        row.total, row.first, row.edits = 2 * row.count, row.count, row.edits + 1
+
+    hints = dict.fromkeys(["id", "count", "total", "first", "edits"], int)
+    app, (line_type, _) = App("lines"), styled(style, hints, hook)
+    lines = app.table(line_type, derived=["total", "edits"])
+
+    @app.command
+    def save(line: line_type) -> None:
+        lines.put(line)
+
+    with app.test() as test:
+        (line := line_type(id=1, count=3, total=0, first=0, edits=0)).count = 5
+        save.call_sync(line)
+        assert [(each.total, each.first, each.edits) for each in test.rows(lines)] == [(10, 3, 1)]
+
+
 @pytest.mark.parametrize("style", ["after", "dataclass", "struct"])
 @pytest.mark.parametrize("rest", [4, "4"])
 def test_an_argument_keeps_its_unlisted_fields_if_a_value_needs_converting(style, rest):

@@ -150,6 +150,12 @@ class RowClass:
             row.__post_init__(*self.init_variables)
 
     @cached_property
+    def is_assignable(self) -> bool:
+        """True for a dataclass or struct that is not frozen."""
+        options = getattr(self.cls, "__struct_config__" if self.is_struct else "__dataclass_params__", None)
+        return not (self.is_model or options is None or options.frozen)
+
+    @cached_property
     def post_init_fields(self) -> set[str]:
         """The fields of a dataclass with `init=False` and no default. Only the post-init gives them a first value."""
         fields = dataclasses.fields(self.cls) if dataclasses.is_dataclass(self.cls) else ()

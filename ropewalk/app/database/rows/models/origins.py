@@ -301,7 +301,7 @@ def watch(row_class: RowClass, custom: set[str] | None) -> None:
         return
     if not row_class.is_struct:
         _wrap(cls, "__init__", _init_validating if is_pydantic(cls) else _init_dataclass)
-    if not (cls.__struct_config__ if row_class.is_struct else cls.__dataclass_params__).frozen:
+    if row_class.is_assignable:
         _wrap(cls, "__setattr__", _assign)
 
 

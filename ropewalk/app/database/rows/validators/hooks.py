@@ -51,6 +51,9 @@ class DeclaredHooks(HookRule):
     refuses_drift = True
     """False if the rule keeps the value of a listed field that only a discarded assignment would change."""
 
+    sees_assignments = True
+    """False if a dataclass or struct may have been assigned to outside a command, which leaves no trace."""
+
     def __init__(self, derived: Collection[str], outer: str = "") -> None:
         self._derived, self._outer, self.is_nested = derived, outer, bool(outer)
 
@@ -103,7 +106,7 @@ class ArgumentHooks(DeclaredHooks):
     derived only if a second run leaves it as it is.
     """
 
-    refuses_drift = False
+    refuses_drift = sees_assignments = False
 
     def apply(
         self, forms: Forms, form: RecordForm, row: Any, values: Values, origins: Origins, changes: Changes
@@ -203,7 +206,10 @@ class _HookRun:
         self._lacks_validators = self._lacks_post_init or (not is_read and self._has_skipped_validators(seen))
         # Before it was first seen, a collection may have been changed in place.
         is_unwatched = seen is Seen.LATE and not (is_read or marks_of(row).is_raw)
-        self._is_changed = bool(changes.by_command) or (is_unwatched and not all(map(is_immutable, values.values())))
+        may_be_assigned = not rule.sees_assignments and form.row_class.is_assignable
+        self._is_changed = bool(changes.by_command) or (
+            is_unwatched and (may_be_assigned or not all(map(is_immutable, values.values())))
+        )
         self._protected = set() if self._is_upgraded else changes.by_command
         self._valid: Values | None = None
         self._discarded: Values = {}
