@@ -359,6 +359,23 @@ def test_a_log_takes_nothing_while_one_of_its_files_is_away(tmp_path, monkeypatc
     asyncio.run(main())
 
 
+def test_a_linked_log_takes_nothing_once_its_file_in_another_folder_is_deleted(tmp_path, monkeypatch):
+    (other := tmp_path / "other").mkdir()
+    (tmp_path / "log.db").symlink_to(other / "log.db")
+    monkeypatch.setattr(sqlite, "time_ns", lambda: tmp_path.stat().st_ctime_ns + 60 * 10**9)
+
+    async def main():
+        async with open_log(other) as log:
+            await log.append(b"a")
+        async with open_log(tmp_path) as log:
+            await log.append(b"b")
+            (other / "log.db").unlink()
+            with pytest.raises(NotAccepted, match="was deleted or moved"):
+                await log.append(b"c")
+
+    asyncio.run(main())
+
+
 @pytest.mark.parametrize(("age_s", "looks"), [(2, 5), (60, 1)])
 def test_appends_look_at_the_wal_only_while_its_folder_could_change_unnoticed(tmp_path, monkeypatch, age_s, looks):
     paths, stat = [], os.stat
