@@ -1,11 +1,13 @@
 """Which checksums of a secret the log has, and that work is still recognized without them.
 
 stored/sealed-digests.zlib has the logs of `clinic` on 2027-01-01, after `start_waiting_run`.
+stored/id-key.zlib has those of `bank` on that day, after `issue` for another card.
 """
 
 import asyncio
 import hashlib
 from base64 import b64encode
+from copy import deepcopy
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from types import SimpleNamespace
@@ -15,14 +17,15 @@ import msgspec
 import pytest
 
 from ropewalk import App, Flow, Refuse, this_step
-from ropewalk.app import AppUsageError, Encoded
+from ropewalk.app import AppUsageError, Encoded, Migration
+from ropewalk.app.database.rows.serialization.data_keys import current_key
 from ropewalk.coordination.workflows.state import State, What
 from ropewalk.core import codec
 from ropewalk.storage.local.memory import MemoryEngine
 from tests.app.callables.test_stored_results import serving
 from tests.app.database.transactions.test_cancelled_timers import load_sample
 from tests.app.node.effects.journals import operate, settle, view
-from tests.app.test_secret_copies import DAY, OLD, SECRET, dead_letters, has_plain, new_process  # noqa: F401
+from tests.app.test_secret_copies import BOTH, DAY, NEW, OLD, SECRET, dead_letters, has_plain, new_process  # noqa: F401
 from tests.waiting import until
 
 Secret = Annotated[str, Encoded(OLD.encrypt, OLD.decrypt)]
@@ -40,6 +43,10 @@ def clinic(suffix=""):
     @app.job(reuse="same")
     def take(text: Secret) -> None:
         got.append(text)
+
+    @app.job
+    def file(visit: Visit) -> None:
+        got.append(visit.diagnosis)
 
     @app.job
     def mail(text: str) -> None:
@@ -132,7 +139,21 @@ def clinic(suffix=""):
                 mail.enqueue(text)
             case "enqueued command":
                 remind.using(after=DAY).enqueue(text)
+            case "enqueued declared job":
+                take.enqueue(text)
+            case "enqueued job with a field":
+                file.enqueue(Visit(text))
             case "enqueued run":
+                pass_on.enqueue(text)
+            case "enqueued declared run":
+                treat.enqueue(text)
+            case "enqueued run with a field":
+                admit.enqueue(Visit(text))
+            case "enqueued keyed command":
+                remind.using(key="k").enqueue(text)
+            case "enqueued keyed job":
+                take.using(key="k").enqueue(text)
+            case "enqueued keyed run":
                 treat.using(key="k").enqueue(text)
             case "command's signal":
                 listen.answer(listen.enqueue(), "news", text)
@@ -143,6 +164,10 @@ def clinic(suffix=""):
 STEPS = [
     *("plain step", "step with an empty field", "job step", "declared job step", "command step", "internal step"),
     *("child", "undo", "continuation", "parallel step with a key"),
+]
+ENQUEUED = [
+    *("enqueued job", "enqueued declared job", "enqueued job with a field", "enqueued command"),
+    *("enqueued keyed command", "enqueued run", "enqueued declared run", "enqueued run with a field"),
 ]
 HIDDEN = {
     "job": lambda c: c.take.start_sync(SECRET),
@@ -156,13 +181,18 @@ HIDDEN = {
     "queued signal": lambda c: c.listen.start_sync("next").answer_sync("next", SECRET),
     "signal with a field": lambda c: c.listen.start_sync("news", True).answer_sync("news", Visit(SECRET)),
     **{place: lambda c, place=place: c.treat.start_sync(SECRET, place) for place in STEPS},
+    **{place: lambda c, place=place: c.send.using(key="k").call_sync(place, SECRET) for place in ENQUEUED},
+    "job from an outbox": lambda c: c.take.enqueue_in(None, SECRET),
+    "job with a field from an outbox": lambda c: c.file.enqueue_in(None, Visit(SECRET)),
+    "run from an outbox": lambda c: c.treat.enqueue_in(None, SECRET),
+    "run with a field from an outbox": lambda c: c.admit.enqueue_in(None, Visit(SECRET)),
 }
 EXPOSED = {
     "keyed job": lambda c: c.take.using(key="k").start_sync(SECRET),
     "parallel step": lambda c: c.treat.start_sync(SECRET, "parallel step"),
     **{
         place: lambda c, place=place: c.send.using(key="k").call_sync(place, SECRET)
-        for place in ("enqueued job", "enqueued command", "enqueued run", "command's signal")
+        for place in ("enqueued keyed job", "enqueued keyed run", "command's signal")
     },
 }
 """The places that docs/limitations.md names."""
@@ -191,6 +221,11 @@ def confirms_guess(monkeypatch):
     return lambda stored: any(each in msgspec.msgpack.encode(stored) for each in derived)
 
 
+@pytest.fixture(autouse=True)
+def outbox_without_a_database(monkeypatch):
+    monkeypatch.setattr("ropewalk.app.callables.calls.functions.run_in_test", lambda _, deliver: deliver())
+
+
 @pytest.mark.parametrize("place", [*HIDDEN, *EXPOSED])
 def test_the_log_has_a_checksum_of_a_secret_only_where_the_manual_says_so(place, confirms_guess, new_process):  # noqa: F811
     c = clinic()
@@ -204,8 +239,7 @@ def test_the_log_has_a_checksum_of_a_secret_only_where_the_manual_says_so(place,
 
 
 @pytest.mark.parametrize(("hint", "make"), [(Secret, str), (Visit, Visit)], ids=["parameter", "field"])
-def test_a_keyed_command_from_an_outbox_is_recognized_by_sealed_checksums(hint, make, confirms_guess, monkeypatch):
-    monkeypatch.setattr("ropewalk.app.callables.calls.functions.run_in_test", lambda _, deliver: deliver())
+def test_a_keyed_command_from_an_outbox_is_recognized_by_sealed_checksums(hint, make, confirms_guess):
     app, got = App("clinic"), []
 
     @app.command
@@ -218,6 +252,103 @@ def test_a_keyed_command_from_an_outbox_is_recognized_by_sealed_checksums(hint, 
         assert (got, confirms_guess(test._logs)) == ([make(SECRET)], False)
         with pytest.raises(Refuse, match="other arguments"):
             take.using(key="k").enqueue_in(None, make("gout"))
+
+
+def bank(encoded=None, migrations=()):
+    app, keys = App("bank", migrations=migrations), []
+    hint = str if encoded is False else Annotated[str, encoded or Encoded(OLD.encrypt, OLD.decrypt)]
+    card = dataclass(type("Card", (), {"__annotations__": {"id": str, "pin": hint}}))
+    cards = app.table(card)
+
+    @app.job
+    def send_pin(pin: str) -> None:
+        keys.append(this_step().key)
+
+    @app.command(internal=True)
+    def resend(pin: str) -> None:
+        send_pin.enqueue(pin)
+
+    @app.workflow
+    async def deliver(flow: Flow, pin: str) -> None:
+        await flow.do(send_pin, pin)
+
+    @app.command
+    def issue(id: str, pin: str) -> None:
+        cards.put(card(id, pin))
+        for each in send_pin, send_pin, resend, deliver:
+            each.enqueue(pin)
+
+    @app.command
+    def issue_twice(id: str, other: str, pin: str) -> None:
+        issue(id, pin)
+        issue(other, "gout")
+
+    return SimpleNamespace(**locals())
+
+
+def issued_keys(b, test):
+    """Return the idempotency keys of the jobs of some requests, of which most span partitions."""
+    b.keys.clear()
+    for name in "abcd":
+        b.issue_twice.using(key=name).call_sync(name, name.upper(), SECRET)
+    test.advance(seconds=1)
+    return sorted(b.keys)
+
+
+@pytest.mark.parametrize("partitions", [1, 2])
+def test_enqueued_work_keeps_its_keys_after_a_restore_a_new_key_and_a_split(partitions, new_process, confirms_guess):  # noqa: F811
+    with (b := bank()).app.test(partitions=partitions) as test:
+        b.issue.call_sync("first", "0000")
+        backup = deepcopy(test._logs)
+        before = issued_keys(b, test)
+        assert (len(set(before)), confirms_guess(test._logs)) == (4 * 2 * 4, False)
+        test._logs, rotation = backup, [Migration(1, "Card", convert=lambda: {})]
+        # A process may seal with a key of its own, which its partitions then store too.
+        for encoded in Encoded(BOTH.encrypt, BOTH.decrypt), Encoded(NEW.encrypt, NEW.decrypt):
+            new_process()
+            current_key((b := bank(encoded, rotation)).app.code.encoding_classes)
+            test.restart(b.app)
+            test.advance(minutes=1)
+        # A cluster assumes this until its first lookup has ended.
+        b.app.code.has_older_nodes = lambda: True
+        test.split(partitions=4)
+        assert issued_keys(b, test) == before
+
+
+@pytest.mark.parametrize("encoded", [False, None], ids=["no_encoding", "older_nodes"])
+def test_ids_stay_those_of_the_last_release_without_encodings_or_beside_its_nodes(encoded):
+    (b := bank(encoded)).app.code.has_older_nodes = lambda: encoded is None
+    with b.app.test(now=datetime(2027, 1, 1, tzinfo=UTC)):
+        b.issue.using(key="k").call_sync("ada", SECRET)
+    assert sorted(b.keys) == [
+        "send_pin:4c0d0ab90c551aed296698e5b6b32d7f",
+        "send_pin:62e80907bac86337bd841976d498c48f",
+        "send_pin:92efe8c5cc535efeec047f7efad9bd4f",
+        "workflow/deliver:0faabe5f0ee25250e55cf35a20f65ef4/4409859265978962/step/send_pin",
+    ]
+
+
+def test_a_stored_key_for_ids_gives_the_same_ids():
+    with (b := bank()).app.test(now=datetime(2027, 1, 1, 1, tzinfo=UTC)) as test:
+        load_sample(test, "id-key.zlib")
+        b.issue.using(key="k").call_sync("ada", SECRET)
+    assert sorted(b.keys) == [
+        "send_pin:39241c6e43d85f8affac94636426de0c",
+        "send_pin:5ebb50d983598e3c656a7683e4a28152",
+        "send_pin:795d07cb5718f4b4f16b331e0dbb59eb",
+        "workflow/deliver:c6c4b9de9d6e56c417468597e79333a3/55948347971563094/step/send_pin",
+    ]
+
+
+def test_a_redelivered_call_repeats_no_work_that_has_secrets(monkeypatch):
+    """Each delivery has the same seed, and another ciphertext."""
+    monkeypatch.setattr("ropewalk.app.database.transactions.seeds.without_time", lambda _: b"seed")
+    monkeypatch.setattr("ropewalk.app.callables.jobs.has_new_ids", lambda _: False)
+    with (c := clinic()).app.test() as test:
+        for place in ["enqueued job", "enqueued declared job", "enqueued run", "enqueued declared run"] * 2:
+            c.send.call_sync(place, SECRET)
+        test.advance(2 * DAY)
+        assert (c.got, dead_letters(test)) == ([SECRET] * 4, 0)
 
 
 def start_waiting_run(c):
@@ -255,7 +386,7 @@ def test_a_command_may_repeat_a_start_that_has_no_digest(text, letters):
     c = clinic()
     with c.app.test() as test:
         c.treat.using(key="k").start_sync(SECRET)
-        c.send.call_sync("enqueued run", text)
+        c.send.call_sync("enqueued keyed run", text)
         test.advance(2 * DAY)
         assert (c.got, dead_letters(test)) == ([SECRET], letters)
 

@@ -11,10 +11,11 @@ A command may write the field after it has copied the value, so its effects are 
 
 A reader of the log could test guesses against a plain digest of such a value. So a digest is sealed if only the app's
 code compares it, and left out if that code can compare the values instead. Nodes of release 0.11 know neither form.
+Work that a command enqueues without a key has an id that no other arguments get, so its digest is that of the id.
 
 Promise:    every reader gets the plain value. An app without encodings does none of this.
-Not given:  sealing of copies by an encoding that can't take a key. Hiding of a digest that the queue or the journal
-            must compare by itself, or of a checksum in an id or idempotency key, which a restore must give again.
+Not given:  sealing of copies by an encoding that can't take a key. Hiding of the digest of a keyed job, or of a
+            command's keyed run or answer, which the queue or the journal must compare by itself.
 Checked by: tests/app/test_secret_copies.py, test_secret_annotations.py, test_secret_digests.py
 """
 
@@ -42,10 +43,12 @@ from ropewalk.app.database.store.schema import QUEUE
 from ropewalk.app.database.transactions import queue
 from ropewalk.app.database.transactions.inbox import ENTRIES, INBOX_TAG
 from ropewalk.app.database.transactions.relays import RELAY_TAG, relayed
+from ropewalk.app.database.transactions.request_checksums import key_for_ids
 from ropewalk.app.database.transactions.transaction import Transaction
 from ropewalk.app.errors import AppUsageError, Refuse
 from ropewalk.coordination.jobs.limits import ERROR_CHARS_MAX, VALUE_BYTES_MAX
-from ropewalk.coordination.jobs.messages import RELEASE_BYTES, Enqueue
+from ropewalk.coordination.jobs.messages import RELEASE_BYTES, Enqueue, Issued
+from ropewalk.coordination.jobs.shard_marks import unmarked
 from ropewalk.core.codec import checksum, encode_value
 from ropewalk.core.json_layouts import digest_of
 from ropewalk.core.machine import Event, Message
@@ -57,6 +60,8 @@ _MEMBERS: Final = msgspec.msgpack.Decoder(dict[str, msgspec.Raw])
 _SORTED: Final = msgspec.json.Encoder(order="sorted")
 _UNCHANGED: Final = nullcontext()
 _EMPTY: Final = (b"{}", b"null")
+_GENERATED: Final = msgspec.msgpack.encode(Issued())
+"""The origin of a start without a key."""
 
 
 def begin_use(code: AppCode) -> None:
@@ -93,6 +98,11 @@ def key_for_arguments(code: AppCode, secrets: tuple[type, ...], json: bytes) -> 
     return sealing_key(code, SecretUse(True)) if code.encoding_classes and Arguments.has_checksum(json) else None
 
 
+def key_at_enqueue(code: AppCode, secrets: tuple[type, ...], json: bytes) -> DataKey | None:
+    """Do as `key_for_arguments` does, unless the arguments can be left to `seal_effects`."""
+    return key_for_arguments(code, secrets, json) if secrets or SECRET_USE.get() is None else None
+
+
 def pass_secret(code: AppCode, secrets: tuple[type, ...]) -> None:
     """Note that the running call passes on a value with these `secrets`, to be sealed. Raises as `key_for` does."""
     key_for(code, secrets)
@@ -121,16 +131,26 @@ def sealed_value(key: DataKey, json: bytes, *, digest: str = "") -> bytes:
     return sealed
 
 
-def sealed_data(key: DataKey, data: object) -> object:
+def sealed_data(key: DataKey, data: object, *, id_: str = "") -> object:
     """Do as `sealed_value` does for a run's input or an answer, which the journal stores with sorted members."""
     json = _SORTED.encode(data)
-    sealed = sealed_value(key, json, digest=checksum(json).hex())
+    sealed = _sealed_for_id(key, json, id_) if id_ else sealed_value(key, json, digest=checksum(json).hex())
     return data if sealed is json else msgspec.json.decode(sealed)
 
 
-def sealed_job(key: DataKey, job: Enqueue) -> Enqueue:
-    """Return a job with sealed arguments. The queue recognizes its repeat by their digest."""
+def sealed_job(key: DataKey, job: Enqueue, *, id_: str = "") -> Enqueue:
+    """Return a job with sealed arguments. The queue recognizes its repeat by their digest, or that of an `id_`."""
+    if id_:
+        return replace(job, arguments=_sealed_for_id(key, job.arguments, id_))
     return replace(job, arguments=sealed_value(key, job.arguments, digest=digest_of(job.arguments, job.layout)))
+
+
+def _sealed_for_id(key: DataKey, json: bytes, id_: str) -> bytes:
+    # After a restore, the work may be in another shard.
+    digest = checksum(unmarked(id_).encode()).hex()
+    if is_sealed(json):
+        return msgspec.json.encode({**msgspec.json.decode(json), "digest": digest})
+    return sealed_value(key, json, digest=digest)
 
 
 def sealed_answer(code: AppCode, value: object) -> object:
@@ -195,7 +215,8 @@ def seal_effects(key: DataKey, code: AppCode, transaction: Transaction) -> int:
     timers = {name: row for name, row in store.writes.items() if row and name.startswith(QUEUE)}
     plain_bytes = _size(timers, sent, events)
     store.update(timers := {name: _sealed_timer(key, row) for name, row in timers.items()})
-    sent[:] = [replace(each, command=_sealed_message(key, each.command)) for each in sent]
+    has_id_key = bool(sent and key_for_ids(transaction, code))
+    sent[:] = [replace(each, command=_sealed_message(key, each.command, has_id_key)) for each in sent]
     events[:] = [_sealed_event(key, code, each) for each in events]
     return _size(timers, sent, events) - plain_bytes
 
@@ -215,9 +236,9 @@ def _sealed_timer(key: DataKey, row: bytes) -> bytes:
     return msgspec.msgpack.encode([replace(call, arguments=key.sealed(call.arguments)), *others])
 
 
-def _sealed_message(key: DataKey, command: bytes) -> bytes:
+def _sealed_message(key: DataKey, command: bytes, has_id_key: bool) -> bytes:
     if (inner := relayed(command)) is not None:
-        return RELAY_TAG + msgspec.msgpack.encode((inner.to, _sealed_message(key, inner.command)))
+        return RELAY_TAG + msgspec.msgpack.encode((inner.to, _sealed_message(key, inner.command, has_id_key)))
     if command.startswith(INBOX_TAG):
         entry = ENTRIES.decode(command[len(INBOX_TAG) :])
         return replace(entry, arguments=msgspec.Raw(sealed_value(key, bytes(entry.arguments)))).encoded()
@@ -225,11 +246,13 @@ def _sealed_message(key: DataKey, command: bytes) -> bytes:
     # A revocation is an array, and has no value.
     with suppress(msgspec.ValidationError):
         members = _MEMBERS.decode(command)
+    is_generated = has_id_key and bytes(members.get("issued", b"")) == _GENERATED
+    id_ = msgspec.msgpack.decode(members["id"]) if is_generated and "id" in members else ""
     if "arguments" in members:
-        return msgspec.msgpack.encode(sealed_job(key, msgspec.msgpack.decode(command, type=Enqueue)))
+        return msgspec.msgpack.encode(sealed_job(key, msgspec.msgpack.decode(command, type=Enqueue), id_=id_))
     # These are a workflow's `Start` and `Answer`.
     for name in members.keys() & {"input", "value"}:
-        data = sealed_data(key, msgspec.msgpack.decode(members[name]))
+        data = sealed_data(key, msgspec.msgpack.decode(members[name]), id_=id_)
         return msgspec.msgpack.encode({**members, name: data})
     return command
 

@@ -48,6 +48,11 @@ def stored_keys(store: Readable) -> dict[bytes, bytes]:
     return dict(scan(store, KEY_RING, KEY_RING_END))
 
 
+def may_seal(row: bytes | None) -> bool:
+    """Return True for the row of a stored key that has never been in the clear."""
+    return row is not None and msgspec.msgpack.decode(row, type=_StoredKey).migration >= 0
+
+
 def checksum_keys(rows: Mapping[bytes, bytes], known: Sequence[Encoded]) -> Iterator[tuple[int, bytes]]:
     """Yield the migration and the key for checksums of each of the `stored_keys` that this process can open."""
     for key, value in rows.items():

@@ -11,7 +11,8 @@
     any other request       its caller's idempotency key, its partition key, and the epoch: see `key_epochs`
 
 An id depends on the function and its arguments, not on the order of the calls. The repeated command may see other
-rows, and must not give one customer's job the key of another's.
+rows, and must not give one customer's job the key of another's. An app with secrets hides the arguments behind an
+HMAC: see `request_checksums`.
 
 A seed may begin with the time of its command's cause, which decides whether its answers were given in time.
 
@@ -24,6 +25,7 @@ from typing import Final, Protocol
 import msgspec
 
 from ropewalk.app.database.messages import Call, NewCall
+from ropewalk.app.database.transactions.request_checksums import checksum_under
 from ropewalk.app.database.transactions.transaction import Transaction
 from ropewalk.core import json_layouts
 from ropewalk.core.codec import checksum
@@ -76,14 +78,14 @@ def has_new_ids(transaction: Transaction) -> bool:
     return not transaction.seed or type(transaction.call) is NewCall
 
 
-def next_seed(transaction: Transaction, app: str, call: Call, arguments: ArgumentForms) -> bytes:
+def next_seed(transaction: Transaction, app: str, call: Call, arguments: ArgumentForms, key: bytes) -> bytes:
     """Return the seed for a call that a command enqueues in an app, or no bytes if the command has none."""
     if not transaction.seed:
         return b""
     json = arguments.repeatable(call.arguments)
     if not arguments.is_canonical(json):
         json = json_layouts.canonical(json, arguments.layout)
-    return _derived(transaction, app, call.name, json)
+    return _derived(transaction, app, call.name, checksum_under(key, json) if key else json)
 
 
 def next_nonce(transaction: Transaction, app: str, id_: str) -> int:

@@ -24,6 +24,7 @@ from ropewalk.app.database.store.schema import (
     COUNTS,
     DELETIONS,
     EVENT_GATE,
+    ID_KEY,
     KEY_EPOCH,
     LINK_GATE,
     NO_ROUTES,
@@ -127,7 +128,7 @@ class ShareCopy(msgspec.Struct, array_like=True):
             store.put(ROUTES, NO_ROUTES)
         counts = [COUNTS + prefix for prefix, rule in shares.rules.items() if rule is ShareRule.REPLICATED]
         gates = EVENT_GATE, LINK_GATE, BROKEN_TABLES, OPEN_TRANSACTION
-        common_keys = SCHEMA, ORIGIN, COMPAT, KEY_EPOCH, ROUTES, TIMER_HOLD, DELETIONS, *gates, *counts
+        common_keys = SCHEMA, ORIGIN, COMPAT, KEY_EPOCH, ID_KEY, ROUTES, TIMER_HOLD, DELETIONS, *gates, *counts
         common = [(key, value) for key in common_keys if (value := store.get(key))]
         common += store.items(UNFIT_TABLES, UNFIT_END)
         for prefix, moved in self.moved.items():

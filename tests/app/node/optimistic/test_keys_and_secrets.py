@@ -15,6 +15,7 @@ from ropewalk.observability.metrics import APP_ATTEMPTS
 from ropewalk.testing.virtual_time import run_virtual
 from tests.app.node.optimistic.test_followers import NUMBERS, alone, cluster, together
 from tests.app.test_secret_copies import SECRET, TEXT, clinic, new_process  # noqa: F401
+from tests.app.test_secret_digests import confirms_guess  # noqa: F401
 
 CALLS = 12
 
@@ -90,6 +91,21 @@ def test_a_followers_command_has_a_keyed_checksum():
             ] * CALLS
 
     run_virtual(main())
+
+
+def test_a_followers_command_hides_the_arguments_in_its_jobs_id(confirms_guess):  # noqa: F811
+    c = clinic()
+
+    async def main():
+        async with cluster(*(c.app.service() for _ in range(3))) as nodes:
+            await admit_and_warm_up(c, nodes)
+            await together(nodes[1], requests_of(c, "job"))
+            assert APP_ATTEMPTS["clinic"]["use", "valid"] == CALLS
+
+    ids, enqueue = set(), c.mail.enqueue
+    c.mail.enqueue = lambda text: ids.add(enqueue(text))
+    run_virtual(main())
+    assert (len(ids), confirms_guess([*ids])) == (CALLS, False)
 
 
 def test_an_optimistic_worker_seals_with_a_key_that_the_leader_has_stored(new_process):  # noqa: F811
