@@ -2,6 +2,7 @@
 
 stored/sealed-digests.zlib has the logs of `clinic` on 2027-01-01, after `start_waiting_run`.
 stored/id-key.zlib has those of `bank` on that day, after `issue` for another card.
+stored/sealed-receipts.zlib has those of a `lab` that is down, after `examine` and `record` from an outbox.
 """
 
 import asyncio
@@ -17,7 +18,7 @@ import msgspec
 import pytest
 
 from ropewalk import App, Flow, Refuse, this_step
-from ropewalk.app import AppUsageError, Encoded, Migration
+from ropewalk.app import Encoded, Migration
 from ropewalk.app.database.rows.serialization.data_keys import current_key
 from ropewalk.coordination.workflows.state import State, What
 from ropewalk.core import codec
@@ -462,12 +463,103 @@ def test_an_operators_answer_is_sealed_and_may_be_repeated(confirms_guess):
     assert ("answered" in shown, confirms_guess(shown)) == (True, False)
 
 
-def test_a_wait_for_a_secret_is_refused_if_its_senders_would_not_seal_it():
+def test_a_wait_for_a_secret_goes_on_with_a_warning_if_its_senders_would_not_seal_it(caplog):
     app = App("clinic")
 
     @app.workflow
-    async def listen(flow: Flow) -> None:
-        await flow.wait("news", type=Secret, timeout_s=60)
+    async def listen(flow: Flow) -> str | None:
+        return await flow.wait("unsealed news", type=Secret, timeout_s=60)
 
-    with app.test(), pytest.raises(AppUsageError, match="would be stored in plain text"):
-        listen.start_sync()
+    with app.test():
+        (run := listen.start_sync()).answer_sync("unsealed news", SECRET)
+        assert (run.result_sync(), "stored in plain text" in caplog.text) == (SECRET, True)
+
+
+def test_a_sealed_signal_may_be_resent_after_its_run_has_continued():
+    app, got = App("clinic"), []
+
+    @app.workflow(reuse="same", queued=["news"])
+    async def listen(flow: Flow, last: Secret = "") -> None:
+        got.append(last)
+        flow.continue_as_new(await flow.wait("news", type=Secret, timeout_s=600))
+
+    async def main():
+        async with serving(app, MemoryEngine()) as http:
+            await listen.using(key="k").start()
+            statuses = []
+            for key, value in ("a", SECRET), ("b", "gout"), ("a", SECRET), ("a", "flu"):
+                body, headers = {"name": "news", "value": value}, {"Idempotency-Key": key}
+                response = await http.post("/workflows/listen:k/answer", json=body, headers=headers)
+                statuses.append(response.status_code)
+                await until(lambda value=value: value in got or value == "flu")
+            return statuses
+
+    assert asyncio.run(main()) == [200, 200, 200, 422]
+
+
+def lab(box=OLD, *, is_down=False):
+    app, got = App("lab"), []
+    secret = Annotated[str, Encoded(box.encrypt, box.decrypt)]
+
+    @app.command
+    def record(text: secret) -> None:
+        got.append("recorded")
+
+    @app.job
+    async def report(text: secret) -> None:
+        await record.using(key=this_step().key).call(text)
+        if is_down:
+            raise ConnectionError
+        got.append(this_step()._input_digest().hex())
+
+    @app.workflow(reuse="same")
+    async def examine(flow: Flow, text: secret) -> None:
+        await flow.do(report, text)
+
+    def shred(text: str) -> None:
+        got.append(text)
+
+    @app.workflow(reuse="same")
+    async def clean_up(flow: Flow, text: secret) -> None:
+        await flow.sleep(DAY)
+        await flow.do(shred, text)
+        await flow.sleep(DAY)
+
+    return SimpleNamespace(**locals())
+
+
+def test_a_run_outlives_the_users_key_that_only_a_digest_needs(new_process):  # noqa: F811
+    with (old := lab()).app.test() as test:
+        old.clean_up.using(key="k").start_sync(SECRET)
+        # Like a separate worker, it now seals with a key that no partition stores.
+        new_process()
+        test.advance(DAY, seconds=1)
+        for box in BOTH, NEW:
+            new_process()
+            test.restart((new := lab(box)).app)
+        settle(test, days=1)
+        assert (view(test, "clean_up:k").summary.state, old.got, new.got) == (State.COMPLETED, [SECRET], [])
+
+
+def test_a_worker_of_the_last_release_leaves_a_job_with_sealed_digests_alone(monkeypatch):
+    with (down := lab(is_down=True)).app.test() as test:
+        down.report.start_sync(SECRET)
+        with monkeypatch.context() as earlier:
+            earlier.setattr("ropewalk.app.node.background.inline_worker.ACTIVATION_FORM", 15)
+            test.restart((up := lab()).app)
+            test.advance(minutes=1)
+            assert up.got == []
+        test.advance(hours=1)
+        assert len(up.got) == 1
+
+
+def test_a_stored_sealed_receipt_context_and_outbox_checksum_are_read():
+    with (up := lab()).app.test(now=datetime(2027, 1, 1, 1, tzinfo=UTC)) as test:
+        load_sample(test, "sealed-receipts.zlib")
+        up.record.using(key="k").enqueue_in(None, SECRET)
+        with pytest.raises(Refuse, match="other arguments"):
+            up.record.using(key="k").enqueue_in(None, "gout")
+        test.advance(hours=1)
+        up.examine.using(key="control").start_sync(SECRET)
+        [stored, _, control] = up.got
+        assert (stored, view(test, "examine:k").summary.state) == (control, State.COMPLETED)

@@ -93,6 +93,7 @@ class JobMachine(StoreMachine, ReportingMachine):
     It also takes a poll's `claims`, has `shards`, and forgets a job whose start that request has overtaken.
     Version 11 lengthens `named_pauses` that would use up a job's default tries early.
     It also keeps the own limits of lanes, and gives a poll no job beyond the limits of its `limited` queues.
+    Earlier workers get no job with a sealed digest: see `releases.may_misread`.
     """
 
     def __init__(self, name: str, store: OrderedStore, partition: int = 0) -> None:

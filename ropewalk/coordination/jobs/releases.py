@@ -14,6 +14,7 @@ import msgspec
 
 from ropewalk.coordination.jobs.messages import LeasedJob, Poll
 from ropewalk.coordination.jobs.shard_marks import shard_of
+from ropewalk.core.sealed_values import SEALED_START
 
 _KEPT: Final = 64
 
@@ -26,6 +27,7 @@ ACTIVATION_FORM: Final = 16
 
 _FORM_OF_06: Final = 9
 _FORM_OF_SHARDS: Final = 15
+_FORM_OF_SEALED_DIGESTS: Final = 16
 _FORM: Final = re.compile(rb"\[(\d{1,9}),")
 
 
@@ -38,6 +40,12 @@ def can_read(poll: Poll, job: LeasedJob) -> bool:
     if form is None:
         return True
     return int(form[1]) <= (poll.reads or (_FORM_OF_06 if poll.release else 0))
+
+
+def may_misread(poll: Poll, job: LeasedJob) -> bool:
+    """Return True if an app's worker may take a sealed digest for a plain one, and so fail the job for good."""
+    is_earlier = bool(poll.release) and poll.reads < _FORM_OF_SEALED_DIGESTS
+    return is_earlier and (SEALED_START in job.receipts or SEALED_START in job.context)
 
 
 class Releases(msgspec.Struct):

@@ -46,7 +46,7 @@ from ropewalk.coordination.jobs.messages import (
     ScheduleView,
 )
 from ropewalk.coordination.jobs.named_pauses import named_pause_min_ms
-from ropewalk.coordination.jobs.releases import NO_STAMPS, UNREADABLE, Releases, can_read
+from ropewalk.coordination.jobs.releases import NO_STAMPS, UNREADABLE, Releases, can_read, may_misread
 from ropewalk.coordination.jobs.state import (
     CANCELLATIONS,
     FAILED,
@@ -481,10 +481,13 @@ class Transitions:
                 jobs.remove(each)
                 self._end_attempt(self._job(each.number), AttemptOutcome.RELEASED, error=NO_STAMPS, is_declined=True)
         if self._is_version_7 and self._catalog.releases:
-            for each in [each for each in jobs if not can_read(poll, each)]:
+            for each in [each for each in jobs if not self._can_read(poll, each)]:
                 jobs.remove(each)
                 self._end_attempt(self._job(each.number), AttemptOutcome.RELEASED, error=UNREADABLE, is_declined=True)
         return Polled(jobs, stop, refused)
+
+    def _can_read(self, poll: Poll, job: LeasedJob) -> bool:
+        return can_read(poll, job) and not (self._is_version_11 and may_misread(poll, job))
 
     def _claim(self, command: Enqueue, worker: str, until_ns: int) -> None:
         """Add a job whose first attempt has begun, and lease it. Its queue has no limits."""

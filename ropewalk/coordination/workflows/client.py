@@ -57,6 +57,9 @@ from ropewalk.runtime.service.handles import ServiceHandle
 
 SUFFIX: Final = "-workflows"
 
+_RUNS_SEARCHED: Final = 32
+"""How many runs of one id are read to find a resent answer, which may have made its run continue as new."""
+
 
 class AnswerForm(NamedTuple):
     """An app's functions that give an answer its `stored` form, and return a stored one in the clear."""
@@ -233,13 +236,21 @@ async def submit_answer(
 ) -> object:
     """Return the journal's reply to an answer. A retry succeeds even with another stamp or ciphertext."""
 
-    async def earlier_reply() -> Summary | None:
-        return reply_to_repeat(await ask_as(journal, GetRun(command.id), View | None), command, opened)
+    async def earlier_reply(runs_max: int = 1) -> Summary | None:
+        current: View | None = await ask_as(journal, GetRun(command.id), View | None)
+        view = current
+        while view and current:
+            if reply_to_repeat(view, command, opened):
+                return current.summary
+            if not view.has_previous or current.number - view.number + 1 >= runs_max:
+                break
+            view = await ask_as(journal, GetRun(command.id, view.number - 1), View | None)
+        return None
 
     try:
         reply = await call_companion(journal, command, caller)
     except Problem as problem:
-        if problem.name == "key_reused" and (summary := await earlier_reply()):
+        if problem.name == "key_reused" and (summary := await earlier_reply(_RUNS_SEARCHED)):
             return summary
         raise
     if isinstance(reply, Refused) and may_be_repeat(command, reply):

@@ -128,7 +128,7 @@ class Workflow(msgspec.Struct, frozen=True):
     source: Callable[..., Any] | None = None
     """The user's function, if `function` only wraps it."""
     open_digest: Callable[[bytes], bytes] = bytes
-    """Undoes `Replay.seal_digest`. Raises ValueError."""
+    """Undoes `Replay.seal_digest`, or returns no bytes if it lacks the key."""
 
     def __post_init__(self) -> None:
         # Now, since a deploy may replace the source file while this code still runs.
@@ -303,11 +303,10 @@ class Replay:
         if self._unchecked is not None:
             self._unchecked.append(entry)
         if entry.digest.startswith(SEALED_START):
-            try:
-                entry = with_digests(entry, self._workflow.open_digest)
-            except ValueError as error:
-                self.fail(f"Entry {entry.number} of the journal can't be read. {error}.")
-                return
+            entry = with_digests(entry, self._workflow.open_digest)
+            if not entry.digest and entry.step in self.asked and entry.what is not What.STUCK:
+                # As after a migration, the step's arguments can't be compared any more.
+                entry = msgspec.structs.replace(entry, digest=self.asked[entry.step].digest)
         if entry.what in (What.BEGUN, What.COMPENSATING):
             self.has_undo_keys = entry.digest == OWN_UNDO_KEYS or (self.has_undo_keys and entry.value == UNDO_KEYS)
         if self.newer and entry.stamp:

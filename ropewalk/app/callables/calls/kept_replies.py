@@ -70,9 +70,8 @@ class KeptReply(NamedTuple):
             return None
         receipt = msgspec.msgpack.decode(stored, type=_Receipt)
         is_migrated = isinstance(self.call, LeasedCall) or is_migrated_step(self.call.stamp)
-        # An EncodingError fails the attempt, which leaves the job to code that has the key.
         digest = receipt.digest if self.code is None else opened_digest(self.code, receipt.digest)
-        if receipt.command != self.call.name or not (is_migrated or digest in self._digests()):
+        if receipt.command != self.call.name or not (is_migrated or not digest or digest in self._digests()):
             return KEY_REUSED, ""
         try:
             return RESULT + self.results.current(receipt.result, receipt.stamp), receipt.token

@@ -181,10 +181,12 @@ def sealed_digest(code: AppCode, use: SecretUse | None, digest: bytes) -> bytes:
 
 
 def opened_digest(code: AppCode, stored: bytes) -> bytes:
-    """Undo `sealed_digest`. Raises EncodingError."""
+    """Undo `sealed_digest`. Return no bytes if its key is retired: only a lost value may stop work."""
     if not is_sealed(stored):
         return stored
-    return msgspec.json.decode(watching(None, opened_json, stored, code.encodings), type=bytes)
+    with suppress(EncodingError):
+        return msgspec.json.decode(watching(None, opened_json, stored, code.encodings), type=bytes)
+    return b""
 
 
 @contextmanager
