@@ -399,6 +399,31 @@ def test_a_default_that_no_validator_has_seen_is_no_edit(deploy):
         assert not warnings_of(test)
 
 
+def with_hook(statement):
+    """Return the accounts with a hook that names a firm after its `title`."""
+    hook = f"    title: str\n    def model_post_init(self, _): {statement}\n\nfirms = app.table(Firm, derived=[])"
+    models = ACCOUNTS.replace("\nfirms = app.table(Firm)", hook).replace("name=name", "name='', title=name")
+    return models.replace("firms[id].name", "firms[id].title")
+
+
+def test_a_value_that_only_a_hook_would_change_is_no_edit(deploy):
+    models = with_hook("self.name = self.title.lower()")
+    with (old := deploy(lower := "def canonical(name): return name.lower()", models)).app.test() as test:
+        old.add.call_sync(1, "Bolt")
+        old.rename.call_sync(1, "Nut")
+        test.restart((new := deploy(f"{lower}\nOTHER = 1", models)).app)
+        new.add.call_sync(2, "Nut")
+        assert not warnings_of(test)
+
+
+def test_a_hooks_value_that_no_validator_has_seen_refuses_no_deploy(deploy):
+    models = with_hook("self.name = self.name or self.title")
+    with (old := deploy(lower := "def canonical(name): return name.lower()", models)).app.test() as test:
+        old.add.call_sync(1, "Bolt")
+        test.restart(deploy(f"{lower}\nOTHER = 1", models).app)
+        assert "would change its value in the row 1" in warnings_of(test)
+
+
 @pytest.mark.parametrize("partitions", [1, 3])
 def test_the_background_finds_a_setting_that_changes_a_validator(deploy, tmp_path, monkeypatch, partitions):
     monkeypatch.setattr(machines, "_COMPARE_AT_START_S", 0)
