@@ -42,7 +42,7 @@ from tests.preloaded import write_shim
 from tests.programs import PROGRAMS
 from tests.requirements import require
 from tests.storage.postgresql.conftest import running_server
-from tools.reference.measured import HEADLINES
+from tools.reference.measured import HEADLINES, RESULTS, figures_in
 from tools.reference.pages import GENERATED, filled_readme, pages
 
 ROOT = Path(__file__).parents[1]
@@ -387,11 +387,11 @@ def test_the_readme_repeats_the_headlines_of_the_last_benchmarks() -> None:
             "transfers/s",
             12_321.6,
             10_000,
-            "12,300 transfers/s | PEER | 10,000 transfers/s | 1.2 times as fast",
+            "12,000 transfers/s | PEER | 10,000 transfers/s | 1.2 times as fast",
         ),
         ("transfers/s", 500, 1_000, "500 transfers/s | PEER | 1,000 transfers/s | **2 times slower**"),
         ("ms", 6, 0.05, "6 ms | PEER | 0.05 ms | **120 times slower**"),
-        ("ms", 1.02, 1, "1.02 ms | PEER | 1 ms | about as fast"),
+        ("ms", 1.02, 1, "1 ms | PEER | 1 ms | about as fast"),
     ],
 )
 def test_the_readme_has_both_figures_and_says_which_is_faster(
@@ -406,6 +406,17 @@ def test_the_readme_has_both_figures_and_says_which_is_faster(
     (tmp_path / "results.json").write_bytes(to_json(report))
     filled = filled_readme("<!-- measured -->\nold\n<!-- end -->", tmp_path / "results.json")
     assert filled.splitlines()[3:-1] == [f"| {headline.workload} | {cells} |".replace("PEER", headline.peer)]
+
+
+def test_the_page_of_benchmarks_has_each_upper_bound_under_its_size() -> None:
+    page = (ROOT / "docs" / "reference" / "measured.md").read_text()
+    lines = re.search(r"^\| upper bound against one worker .*?\n\n", page, re.MULTILINE | re.DOTALL)[0].splitlines()
+    head, _, *rows = ([cell.strip() for cell in line.split("|")[1:-1]] for line in lines if line)
+    cells = {(row[0], size): cell for row in rows for size, cell in zip(head[1:], row[1:], strict=True) if cell}
+    saved = {each.measure: value for each, value in figures_in(RESULTS).items() if not each.detail}
+    assert len(cells) == sum(bool(re.match(r"upper bound of \d+ (workers|nodes)", name)) for name in saved)
+    routed = saved["upper bound of 6 nodes with a router against one worker: commands on one row"]
+    assert float(cells["commands on one row; with a router", "6 nodes"]) == pytest.approx(routed, abs=0.051)
 
 
 def test_the_saved_figures_are_those_of_one_whole_run() -> None:

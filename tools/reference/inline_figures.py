@@ -29,7 +29,7 @@ _CONNECTIONS: Final = "a fix's processor time on a new connection, against a kep
 
 
 def inline_figures(results: Path) -> dict[str, str]:
-    """Return the text of each figure, by its name in the pages. The machine's noise allows two digits."""
+    """Return the text of each figure, by its name in the pages."""
     saved = figures_in(results)
     checkouts, fix_ms = saved[Figure(_CHECKOUTS)], saved[Figure(f"{_FLEET}: processor time")]
     values = {
@@ -48,7 +48,7 @@ def inline_figures(results: Path) -> dict[str, str]:
         "card_p50_ms": saved[Figure(f"{_CARDS}, p50")],
         "card_p99_ms": saved[Figure(f"{_CARDS}, p99")],
     }
-    return {name: rounded(value, digits=2) for name, value in values.items()}
+    return {name: rounded(value) for name, value in values.items()}
 
 
 def filled(page: str, figures: Mapping[str, str]) -> str:

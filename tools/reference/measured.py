@@ -3,6 +3,8 @@
 Checked by: tests/test_docs.py
 """
 
+import re
+from collections import defaultdict
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -16,6 +18,9 @@ from tools.reference.public_api import PACKAGE
 RESULTS: Final = PACKAGE.parent / "benchmarks" / "results.json"
 
 _PICTURE: Final = "\n![Throughput and latency by batch size](../images/throughput.png)\n"
+_BOUND: Final = re.compile(
+    r"upper bound of (?P<count>\d+) (?P<kind>workers|nodes)(?P<setup>.*) against one worker: (?P<load>.+)"
+)
 
 
 class Figure(NamedTuple):
@@ -136,18 +141,18 @@ def _headline(headline: Headline, ours: float, theirs: float) -> Sequence[str]:
     is_rate = headline.unit.endswith("/s")
     speedup = ours / theirs if is_rate else theirs / ours
     if speedup >= 1.1:
-        verdict = f"{rounded(speedup, digits=2)} times as fast"
+        verdict = f"{rounded(speedup)} times as fast"
     elif 1 / speedup >= 1.1:
-        verdict = f"**{rounded(1 / speedup, digits=2)} times slower**"
+        verdict = f"**{rounded(1 / speedup)} times slower**"
     else:
         verdict = "about as fast"
-    our_cell, their_cell = (f"{rounded(each, digits=3)} {headline.unit}" for each in (ours, theirs))
+    our_cell, their_cell = (f"{rounded(each)} {headline.unit}" for each in (ours, theirs))
     return headline.workload, our_cell, headline.peer, their_cell, verdict
 
 
-def rounded(value: float, *, digits: int) -> str:
-    """Format a number with so many significant digits."""
-    return number(float(f"{value:.{digits}g}"))
+def rounded(value: float) -> str:
+    """Format a figure with two significant digits, since two runs differ by about a tenth."""
+    return number(float(f"{value:.2g}"))
 
 
 def measured_page() -> str:
@@ -160,7 +165,7 @@ def measured_page() -> str:
         "by the peers too.\n\n"
         f"Machine: {on.processor}, {on.cores} cores, {on.memory_gib:.0f} GiB, {on.filesystem}, Python {on.python}. "
         "The load generator shares these cores. The machine is virtual, and its speed has varied more than twofold "
-        "between days, so rely on ratios more than on rates.\n\n"
+        "between days, so rely on ratios more than on rates. Two runs differ by about a tenth.\n\n"
         '`make bench BENCH="--only ROW"` prints the method and the figures of one row. `BENCH=--help` lists all '
         "rows, also those that this page lacks: large transactions (`tpcc`), failover, regions, memory and aging.\n"
     )
@@ -172,8 +177,9 @@ def _section(subject: Subject, measures: Sequence[_Measure]) -> str:
     rows = [row for row in subject.rows.split() if any(each.row == row for each in measures)]
     if not rows:
         return ""
-    lines = [_line(each) for row in rows for each in measures if each.row == row]
-    figures = table(("what", "measured", "compared with"), lines)
+    shown = [each for row in rows for each in measures if each.row == row]
+    lines = [(each.name, _value(each)) for each in shown if not _BOUND.fullmatch(each.name)]
+    figures = _bounds_table(shown) + table(("what", "measured"), lines)
     picture = _PICTURE if "ledger-sizes" in rows else ""
     names = ", ".join(f"`{row}`" for row in rows)
     return f"## {subject.title}\n\n{subject.method}\n\n{figures}{picture}\nRows: {names}.\n"
@@ -183,15 +189,24 @@ def _read(results: Path) -> _Results:
     return msgspec.json.decode(results.read_bytes(), type=_Results)
 
 
-def _line(measure: _Measure) -> Sequence[str]:
-    return (measure.name, _value(measure), _compared(measure))
-
-
-def _compared(measure: _Measure) -> str:
-    """Return a measure's ratios to its peers. The disk is no peer."""
-    peers = {name: ratio for name, ratio in measure.ratios.items() if not name.startswith("disk:")}
-    return "; ".join(f"{ratio:.2g} times {name}" for name, ratio in peers.items())
+def _bounds_table(measures: Sequence[_Measure]) -> str:
+    """Return the upper bounds among some measures as a table of loads by sizes, or nothing if there are none."""
+    bounds: defaultdict[tuple[str, str], dict[tuple[str, int], float]] = defaultdict(dict)
+    for measure in measures:
+        if found := _BOUND.fullmatch(measure.name):
+            bounds[found["load"], found["setup"]][found["kind"], int(found["count"])] = measure.value
+    if not bounds:
+        return ""
+    sizes = sorted({size for each in bounds.values() for size in each}, key=lambda size: (size[0] == "nodes", size))
+    rows = [
+        (f"{load};{setup}" if setup else load, *(rounded(each[size]) if size in each else "" for size in sizes))
+        for (load, setup), each in sorted(bounds.items())
+    ]
+    return table(("upper bound against one worker", *(f"{count} {kind}" for kind, count in sizes)), rows) + "\n"
 
 
 def _value(measure: _Measure) -> str:
-    return f"{number(measure.value)} {measure.unit}"
+    """Return a measure's figure, and its ratios to its peers. The disk is no peer."""
+    peers = {name: ratio for name, ratio in measure.ratios.items() if not name.startswith("disk:")}
+    ratios = (f"{rounded(ratio)} times {name}" for name, ratio in peers.items())
+    return "; ".join([f"{rounded(measure.value)} {measure.unit}", *ratios])
