@@ -4,6 +4,7 @@ import re
 from copy import deepcopy
 from dataclasses import make_dataclass
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 
 import psycopg
 import pytest
@@ -11,7 +12,9 @@ import pytest
 from ropewalk import App, Flow, Refuse, this_step
 from ropewalk.app import Migration
 from ropewalk.app.errors import AppUsageError
+from ropewalk.app.node.once_in.attempt import _TEST_SALTS
 from ropewalk.app.node.once_in.identities import row_id
+from ropewalk.app.node.once_in.table import TABLE_SQL
 from ropewalk.coordination.jobs.messages import FinalFailure
 from ropewalk.coordination.workflows.flow import StepIdentity
 from ropewalk.coordination.workflows.state import State, What
@@ -161,6 +164,26 @@ def test_a_run_does_not_get_the_result_of_a_lost_run_with_other_arguments_unaske
         sql(f"DELETE FROM {COMMITS} WHERE id = {ids[choice]}")
         bill_after_a_restore(700)
     assert sales(sql) == written
+
+
+@pytest.mark.parametrize("function", ["job", "plain", "queued"])
+def test_both_rows_that_release_0_11_has_stored_still_count(sql, caplog, function):
+    """The sample has the rows of each function's run for 100 cents."""
+    sql(TABLE_SQL.format(schema=COMMITS.partition(".")[0]))
+    copy_in = f"COPY {COMMITS} (id, run, incarnation, is_workflow, result) FROM STDIN (FORMAT csv, HEADER)"
+    with psycopg.connect(sql.url) as connection, connection.cursor().copy(copy_in) as copy:
+        copy.write((Path(__file__).parent / "stored" / "commits-0.11.csv").read_text())
+
+    def bill(cents):
+        with (app := billing(sql.url)).test(now=NOW) as test:
+            _TEST_SALTS[test] = b""  # As on a real node.
+            app.code.functions[function].using(key="ada").call_sync(cents)
+
+    bill(100)
+    with pytest.raises((FinalFailure, Failed)) as failure:
+        bill(700)
+    assert f"a run {function}:ada with other arguments" in f"{failure.value} {caplog.text}"
+    assert sales(sql) == []
 
 
 def test_a_step_whose_arguments_are_mended_is_of_the_same_run(sql):
