@@ -10,7 +10,7 @@ _ROOT = Path(__file__).parents[1]
 
 
 @contextmanager
-def running(command: Sequence[str], *, stdout: int) -> Iterator["subprocess.Popen[bytes]"]:
+def running(command: Sequence[str], *, stdout: int) -> Iterator[subprocess.Popen[bytes]]:
     """Run a command until the block ends."""
     with subprocess.Popen(command, stdout=stdout, cwd=_ROOT) as process:
         try:

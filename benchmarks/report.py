@@ -17,7 +17,7 @@ class Report(msgspec.Struct, frozen=True):
     points: list[Point] = []
     failures: Mapping[str, str] = {}
 
-    def with_row(self, name: str, result: Result | Failure, *, commit: str = "", took_s: float = 0.0) -> "Report":
+    def with_row(self, name: str, result: Result | Failure, *, commit: str = "", took_s: float = 0.0) -> Report:
         """This and one more row."""
         match result:
             case Failure(reason):

@@ -30,7 +30,7 @@ class Served(NamedTuple):
     """A server that answers, and how long it took to start."""
 
     url: str
-    process: "subprocess.Popen[bytes]"
+    process: subprocess.Popen[bytes]
     start_s: float
     headers: Mapping[str, str] = {}
     tls: ssl.SSLContext | None = None

@@ -124,9 +124,7 @@ class _Schedule:
         self._left_out: dict[str, Counter[str]] = defaultdict(Counter)
 
     @pytest.hookimpl(wrapper=True)
-    def pytest_collection_modifyitems(
-        self, config: pytest.Config, items: list[pytest.Item]
-    ) -> Generator[None, None, None]:
+    def pytest_collection_modifyitems(self, config: pytest.Config, items: list[pytest.Item]) -> Generator[None]:
         """Plan before `-k` applies, so that a case's phase doesn't depend on it."""
         root, base = config.rootpath, config.option.changed_since
         costs = read_costs(root)

@@ -73,7 +73,7 @@ class Forked:
             socket.send_fds(server or fork_server(), [b"."], [request.fileno(), *files, theirs.fileno()])
         self.pid = self._number()
 
-    def __enter__(self) -> "Forked":
+    def __enter__(self) -> Forked:
         return self
 
     def __exit__(self, _: type[BaseException] | None, __: BaseException | None, ___: TracebackType | None) -> None:

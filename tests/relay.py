@@ -80,7 +80,7 @@ class Relay:
             self._open.remove(connection)
 
     async def _pass_on(
-        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, connection: "_Connection"
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, connection: _Connection
     ) -> None:
         while True:
             piece = await reader.read(_PIECE_BYTES)

@@ -185,7 +185,7 @@ def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest
     return _failed_if_skips_fail(report)
 
 
-def _failed_if_skips_fail(report: Report) -> Report:
+def _failed_if_skips_fail[Report: (pytest.TestReport, pytest.CollectReport)](report: Report) -> Report:
     if report.skipped and os.environ.get("SKIPS") == "fail" and not _reason(report).startswith(_IMPOSSIBLE):
         report.longrepr = f"With SKIPS=fail a skip is a failure. {report.nodeid} was skipped: {_reason(report)}"
         report.outcome = "failed"
@@ -193,7 +193,7 @@ def _failed_if_skips_fail(report: Report) -> Report:
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
-def pytest_sessionfinish(session: pytest.Session) -> Generator[None, None, None]:
+def pytest_sessionfinish(session: pytest.Session) -> Generator[None]:
     """End the output, after pytest's own summary, with what was skipped and how to run it."""
     yield
     terminal = session.config.pluginmanager.get_plugin("terminalreporter")

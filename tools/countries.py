@@ -31,7 +31,7 @@ class _Transform(msgspec.Struct):
 class _Shape(msgspec.Struct):
     type: str
     arcs: list[object] = []
-    geometries: list["_Shape"] = []
+    geometries: list[_Shape] = []
 
 
 class Atlas(msgspec.Struct):

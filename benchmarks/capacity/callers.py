@@ -67,7 +67,7 @@ class Callers:
         for caller in self._all:
             caller.transport.abort()
 
-    def note_answer(self, caller: "_Caller") -> None:
+    def note_answer(self, caller: _Caller) -> None:
         """Count a successful call, and send the next."""
         self.answered += 1
         self.longest_s = max(self.longest_s, time.monotonic() - caller.began_s)

@@ -15,7 +15,7 @@ from benchmarks.scale_out import players
 async def main(rows: int, callers: int, urls: list[str]) -> None:
     """Run rounds until the input ends. A failed call ends the process."""
 
-    async def caller(function: str, stop: "asyncio.Future[str]") -> None:
+    async def caller(function: str, stop: asyncio.Future[str]) -> None:
         while not stop.done():
             await getattr(players, function).call(f"p{randint(1, rows)}")
             players.count_end()

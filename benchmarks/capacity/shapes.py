@@ -66,7 +66,7 @@ class Shape(NamedTuple):
         return self.tree == ROOT and self.kind != "independent servers" and 1 not in (self.processes, self.partitions)
 
     @property
-    def control(self) -> "Shape":
+    def control(self) -> Shape:
         """An independent server with the same callers."""
         kept = {name: getattr(self, name) for name in ("callers", "rows", "adds_rows_in_bulk", "has_access", "tree")}
         return Shape("workers", 1, clients=min(self.clients, 1), **kept)
@@ -81,7 +81,7 @@ class Deployment:
     callers: Callers
     router_pids: Sequence[int] = ()
     engine_pids: Sequence[int] = ()
-    clients: list["subprocess.Popen[str]"] = field(default_factory=list)
+    clients: list[subprocess.Popen[str]] = field(default_factory=list)
     points: int = 0
     connect_later: Callable[[], Awaitable[None]] | None = None
     """Connects callers that add no rows. A server closes a connection whose first request is long in coming."""

@@ -23,7 +23,7 @@ class SlowClock:
         self.environment = {"SLOW_CLOCK": str(path), "LD_PRELOAD": str(path.with_suffix(".so"))}
 
     @classmethod
-    def create(cls, folder: Path) -> "SlowClock":
+    def create(cls, folder: Path) -> SlowClock:
         """Create the file, and compile the library that reads it."""
         path, source = folder / "clock", Path(__file__).with_suffix(".c")
         compiler = program("cc", package="gcc")

@@ -70,7 +70,7 @@ class _Load:
 class _Connection(asyncio.Protocol):
     """One of them, which keeps so many messages in flight until `until_s`."""
 
-    def __init__(self, load: _Load, *, in_flight: int, until_s: float, ended: "asyncio.Future[None]") -> None:
+    def __init__(self, load: _Load, *, in_flight: int, until_s: float, ended: asyncio.Future[None]) -> None:
         self._load = load
         self._open = in_flight
         self._until_s = until_s

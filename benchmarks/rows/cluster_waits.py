@@ -50,7 +50,7 @@ class _Nodes(NamedTuple):
     cluster: Cluster
     servers: Sequence[Served]
 
-    async def restart(self, killed: Served) -> "_Nodes":
+    async def restart(self, killed: Served) -> _Nodes:
         await self.cluster.start([self.cluster.nodes.index(killed)])
         return await _by_role(self.cluster)
 

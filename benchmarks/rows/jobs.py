@@ -179,7 +179,7 @@ def _producer(python: Path | str, module: str, role: str, store: str) -> Iterato
 
 
 @contextmanager
-def _process(python: Path | str, *arguments: str, store: str = "") -> Iterator["subprocess.Popen[str]"]:
+def _process(python: Path | str, *arguments: str, store: str = "") -> Iterator[subprocess.Popen[str]]:
     env = {**os.environ, "BENCH_STORE": store, "PYTHONWARNINGS": "ignore"}
     with subprocess.Popen(
         [python, "-m", *arguments], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, cwd=ROOT, env=env

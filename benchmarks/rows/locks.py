@@ -82,7 +82,7 @@ def _etcd(etcd: Path, folder: Path) -> Iterator[str]:
             server.terminate()
 
 
-def wait_until_ready(url: str, server: "subprocess.Popen[bytes]", log: Path) -> None:
+def wait_until_ready(url: str, server: subprocess.Popen[bytes], log: Path) -> None:
     """Return when a member of etcd is healthy."""
     until = time.monotonic() + _START_S
     while not _is_healthy(url):

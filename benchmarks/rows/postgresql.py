@@ -130,7 +130,7 @@ def send_batches(setting: Setting) -> list[Round]:
 
 
 def _batches_for(
-    connection: "psycopg.Connection[tuple[object, ...]]", random: Random, scale: Scale, *, first: int
+    connection: psycopg.Connection[tuple[object, ...]], random: Random, scale: Scale, *, first: int
 ) -> Round:
     took: list[float] = []
     while sum(took) < scale.seconds:
@@ -153,7 +153,7 @@ def _rows(random: Random, number: int) -> bytes:
     return "".join(lines).encode()
 
 
-def _batch(connection: "psycopg.Connection[tuple[object, ...]]", rows: bytes) -> None:
+def _batch(connection: psycopg.Connection[tuple[object, ...]], rows: bytes) -> None:
     with connection.cursor() as cursor:
         with cursor.copy("COPY batch FROM STDIN") as copy:
             copy.write(rows)

@@ -112,7 +112,7 @@ class _Viewer:
         self.writer = writer
 
     @classmethod
-    async def at(cls, url: str) -> "_Viewer":
+    async def at(cls, url: str) -> _Viewer:
         place = urlsplit(url)
         return cls(*await asyncio.open_connection(place.hostname, place.port))
 

@@ -93,7 +93,7 @@ def run(setting: Setting) -> Result:
 
 
 async def _rates(
-    setting: Setting, others: Mapping[str, "subprocess.Popen[str]"]
+    setting: Setting, others: Mapping[str, subprocess.Popen[str]]
 ) -> dict[tuple[str, Load], list[float]]:
     """Return the steps a second of each, in rounds that take turns. The first round warms up."""
     rates: dict[tuple[str, Load], list[float]] = {}
@@ -143,7 +143,7 @@ def run_short(setting: Setting) -> Result:
     return Result([*measures, blocking])
 
 
-def _blocking_runs(setting: Setting, others: Mapping[str, "subprocess.Popen[str]"]) -> Measure:
+def _blocking_runs(setting: Setting, others: Mapping[str, subprocess.Popen[str]]) -> Measure:
     """Measure one run at a time on a loop of Ropewalk's own. The first round warms up."""
     runs, rates = setting.scale.count(_SHORT_RUNS), defaultdict[str, list[float]](list)
     with short_workflows.app.open(f"sqlite:{setting.folder}/blocking"):
@@ -161,9 +161,7 @@ def _blocking_runs(setting: Setting, others: Mapping[str, "subprocess.Popen[str]
     return Measure(title, "times", ours / theirs, must=1.25, aim=2, details=details, note=name)
 
 
-async def _short_rates(
-    setting: Setting, others: Mapping[str, "subprocess.Popen[str]"]
-) -> dict[tuple[str, int], float]:
+async def _short_rates(setting: Setting, others: Mapping[str, subprocess.Popen[str]]) -> dict[tuple[str, int], float]:
     """Return the median runs a second by side and number of callers. A short first round warms up."""
     rates = defaultdict[tuple[str, int], list[float]](list)
     async with short_workflows.app.open(f"sqlite:{setting.folder}/ours"):
@@ -186,7 +184,7 @@ async def _short_run() -> None:
         raise AssertionError(total)
 
 
-def _theirs(client: "subprocess.Popen[str]", *numbers: int) -> float:
+def _theirs(client: subprocess.Popen[str], *numbers: int) -> float:
     """Return how long DBOS takes for a line of `dbos_client.py`."""
     if client.stdin is None or client.stdout is None:
         raise AssertionError("the client has pipes")
@@ -194,7 +192,7 @@ def _theirs(client: "subprocess.Popen[str]", *numbers: int) -> float:
     return float(client.stdout.readline())
 
 
-def _others(setting: Setting, stack: ExitStack) -> Iterator[tuple[str, "subprocess.Popen[str]"]]:
+def _others(setting: Setting, stack: ExitStack) -> Iterator[tuple[str, subprocess.Popen[str]]]:
     """Install DBOS, and start it on both databases."""
     setting.tell("installing DBOS")
     python = install(setting.folder / "dbos", DBOS)
@@ -210,7 +208,7 @@ def _others(setting: Setting, stack: ExitStack) -> Iterator[tuple[str, "subproce
 
 
 @contextmanager
-def _client(python: Path, url: str) -> Iterator["subprocess.Popen[str]"]:
+def _client(python: Path, url: str) -> Iterator[subprocess.Popen[str]]:
     command = [python, _CLIENT, url]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as client:
         try:

@@ -25,7 +25,7 @@ class Deployment(NamedTuple):
     connections: int
     rows: int
     acknowledged: Counter[str]
-    clients: Sequence["subprocess.Popen[str]"] = ()
+    clients: Sequence[subprocess.Popen[str]] = ()
     """Processes of `benchmarks.scale_out.players_client`, which call in place of wrk."""
     lead_in: int = 0
     """The calls that wrk sends before the clocks start. With none, opening the connections counts."""
@@ -67,7 +67,7 @@ class Deployment(NamedTuple):
         if points != (expected := sum(self.acknowledged[call] * each for call, each in _POINTS.items())):
             raise AssertionError(f"The scores add up to {points}, not to {expected}.")
 
-    def _wrk(self, server: Served, call: str, count: int, connections: int) -> "subprocess.Popen[str]":
+    def _wrk(self, server: Served, call: str, count: int, connections: int) -> subprocess.Popen[str]:
         options = [
             "-t1",
             f"-c{min(count, connections)}",
@@ -80,7 +80,7 @@ class Deployment(NamedTuple):
         return subprocess.Popen([*map(str, wrk)], stdout=subprocess.PIPE, text=True)
 
 
-def _expect(processes: Sequence["subprocess.Popen[str]"], word: str) -> list[str]:
+def _expect(processes: Sequence[subprocess.Popen[str]], word: str) -> list[str]:
     """Wait until each process prints a line that begins with a word, and return the rest of these lines."""
     rests = []
     for process in processes:
@@ -93,6 +93,6 @@ def _expect(processes: Sequence["subprocess.Popen[str]"], word: str) -> list[str
     return rests
 
 
-def _wait_for(wrk: "subprocess.Popen[str]") -> None:
+def _wait_for(wrk: subprocess.Popen[str]) -> None:
     with wrk:
         _expect([wrk], "refused")

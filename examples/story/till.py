@@ -32,7 +32,7 @@ SHOP = "shop"
 USD = 840
 
 
-async def open_till(bank: ServiceClient, cards: Sequence[str], *, empty: str) -> "Till":
+async def open_till(bank: ServiceClient, cards: Sequence[str], *, empty: str) -> Till:
     """Open an account for the shop and one for each card. All cards have credit but one, which is empty."""
     await bank.ask(payments.OPEN_INSTITUTION, payments.OpenInstitution(BANK, "HARBOR NATIONAL BANK"))
     accounts = [payments.NewAccount(BANK, name, name, overdraft=name not in (SHOP, empty)) for name in (SHOP, *cards)]

@@ -863,7 +863,7 @@ class AppDefinitions(ABC):
 
     def subscribe(
         self,
-        source: "AppDefinitions | Service | KafkaTopic | str",
+        source: AppDefinitions | Service | KafkaTopic | str,
         *kinds: str,
         at: str | Sequence[str] = (),
         after: Mapping[str, int] | None = None,

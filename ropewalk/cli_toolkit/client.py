@@ -518,7 +518,7 @@ def _problem(response: httpx.Response) -> Json:
         return {"detail": error.message}
 
 
-def _shaped(response: httpx.Response, shape: type[T]) -> T:
+def _shaped[T](response: httpx.Response, shape: type[T]) -> T:
     try:
         answer = msgspec.json.decode(response.content)
     except (ValueError, RecursionError) as error:
@@ -527,7 +527,7 @@ def _shaped(response: httpx.Response, shape: type[T]) -> T:
     return _checked(answer, shape, response)
 
 
-def _checked(answer: object, shape: type[T], response: httpx.Response) -> T:
+def _checked[T](answer: object, shape: type[T], response: httpx.Response) -> T:
     """Validate a decoded value against `shape`, and return it unchanged. Raises NoService on a mismatch."""
     try:
         with _CONVERTING:

@@ -95,7 +95,7 @@ INSTALLED: Final = LazyTable(_references, _system)
 """The installed systems by name."""
 
 
-def parts(select: Callable[[str, System], T | None]) -> LazyTable[T]:
+def parts[T](select: Callable[[str, System], T | None]) -> LazyTable[T]:
     """Return a lazy mapping from each installed system's name to `select(name, system)`."""
     return LazyTable(_references, lambda name: select(name, INSTALLED[name]) if name in INSTALLED else None)
 

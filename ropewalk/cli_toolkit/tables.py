@@ -9,7 +9,7 @@ Checked by: tests/cli/test_tables.py
 import re
 import textwrap
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import msgspec
 from rich.cells import cell_len
@@ -17,8 +17,6 @@ from rich.text import Text
 
 from ropewalk.cli_toolkit.terminal import open_console, say, visible
 from ropewalk.core.timestamps import utc
-
-R = TypeVar("R")
 
 _GAP: Final = "  "
 _SPACE: Final = re.compile(r"[\t\n\r]")
@@ -38,7 +36,7 @@ def print_table(titles: Mapping[str, str], rows: Iterable[Mapping[str, Any]]) ->
         console.print(line)
 
 
-def print_rows(
+def print_rows[R](
     titles: Mapping[str, str], rows: Iterable[R], *, as_json: bool, shown: Callable[[R], Mapping[str, Any]] = _itself
 ) -> None:
     """Print rows as JSON lines, or as a table after converting each with `shown`."""

@@ -54,14 +54,14 @@ class Facts(msgspec.Struct, frozen=True, dict=True):
     stuck: Sequence[SagaOf] = ()
     long_locks: Sequence[HoldingsOf] = ()
     stuck_runs: Sequence[RunGroup] = ()
-    failing: "Sequence[Need]" = ()
-    failed_timers: "Sequence[TimerAlert]" = ()
+    failing: Sequence[Need] = ()
+    failed_timers: Sequence[TimerAlert] = ()
     failed_jobs: Sequence[JobsOf] = ()
     retrying_jobs: Sequence[JobsOf] = ()
     retrying_runs: Sequence[RunGroup] = ()
 
     @cached_property
-    def needs(self) -> "dict[Rule, list[Need]]":
+    def needs(self) -> dict[Rule, list[Need]]:
         """Maps each alert rule that fired to its alerts."""
         found = {rule: [_without_cards(need) for need in rule.find(self)] for rule in RULES}
         return {rule: needs for rule, needs in found.items() if needs}

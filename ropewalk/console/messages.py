@@ -26,7 +26,7 @@ class Role(StrEnum):
         """True if this role may perform operator actions."""
         return self is not Role.VIEWER
 
-    def outranks(self, other: "Role") -> bool:
+    def outranks(self, other: Role) -> bool:
         """Return True if this role may do more than another."""
         return [*Role].index(self) > [*Role].index(other)
 

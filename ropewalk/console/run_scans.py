@@ -7,7 +7,7 @@ Checked by: tests/console/test_many_runs.py
 import asyncio
 from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping, Sequence
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -21,8 +21,6 @@ from ropewalk.coordination.workflows.state import State
 from ropewalk.errors import RopewalkError
 from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.service.scatter_gather import ask_each
-
-R = TypeVar("R")
 
 
 class RunGroup(msgspec.Struct, frozen=True):
@@ -82,7 +80,7 @@ async def runs_of_workflow(
     return await _scan(reads, journal, query, selected, variant=(workflow, step), missing=missing)
 
 
-async def _scan(
+async def _scan[R](
     reads: Reads,
     journal: Node,
     query: ListNewest,

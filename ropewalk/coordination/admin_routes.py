@@ -91,7 +91,7 @@ def _excludes_clients(needs: Permission) -> bool:
     return needs != "public" and "client" not in ROLES_WITH[needs]
 
 
-def operated(path: str, summary: str, act: Callable[..., Awaitable[A]], answer: type[A]) -> Endpoint[Doing, A]:
+def operated[A](path: str, summary: str, act: Callable[..., Awaitable[A]], answer: type[A]) -> Endpoint[Doing, A]:
     """Return the endpoint `/KINDs/{id}/VERB` for an operator's action on a saga or run. `act` performs it."""
     _, kinds, _, verb = path.split("/")
 

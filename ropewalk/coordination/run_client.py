@@ -6,7 +6,7 @@ Checked by: tests/coordination/sagas/test_service.py, tests/coordination/workflo
 import asyncio
 from collections.abc import Collection
 from contextlib import AbstractAsyncContextManager
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, cast
 
 import msgspec
 
@@ -15,10 +15,8 @@ from ropewalk.http.companions import call_companion, companion_of, not_refused
 from ropewalk.http.endpoints import CallOptions
 from ropewalk.runtime.service.handles import EventWatch, ServiceHandle
 
-S = TypeVar("S")
 
-
-class RunClient(msgspec.Struct, Generic[S], frozen=True, kw_only=True):
+class RunClient[S](msgspec.Struct, frozen=True, kw_only=True):
     """A client for saga runs or workflow runs.
 
     The runs are stored in the companion service with `suffix`, which the function `made_by` adds. A wait ends in the

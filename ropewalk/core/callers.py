@@ -9,11 +9,9 @@ Checked by: tests/access/test_permissions.py
 """
 
 from collections.abc import Mapping
-from typing import Final, Literal, TypeVar
+from typing import Final, Literal
 
 import msgspec
-
-M = TypeVar("M")
 
 Permission = Literal[
     "public", "monitor", "browse", "read", "write", "work", "operate", "audit", "peer", "sql", "backup", "admin"
@@ -102,7 +100,7 @@ def has_who(kind: type) -> bool:
     return "who" in getattr(kind, "__struct_fields__", ()) and kind.__module__.startswith("ropewalk.")
 
 
-def signed_by(message: M, caller: Caller | None) -> M:
+def signed_by[M](message: M, caller: Caller | None) -> M:
     """Return one of Ropewalk's own messages with the verified name as its `who`. Others are unchanged."""
     if caller is None or not isinstance(message, msgspec.Struct) or not has_who(type(message)):
         return message

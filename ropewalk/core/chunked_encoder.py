@@ -8,11 +8,9 @@ Checked by: tests/core/test_chunked_encoder.py
 from collections.abc import Callable, Iterator, Sequence
 from heapq import merge
 from itertools import islice
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
-
-T = TypeVar("T")
 
 STEP: Final = 1_024
 """Values in one chunk: about two milliseconds of work."""
@@ -20,7 +18,7 @@ STEP: Final = 1_024
 _RUN: Final = 8 * STEP
 
 
-def list_in_pieces(values: Sequence[T], encode: Callable[[Any], bytes]) -> Iterator[bytes]:
+def list_in_pieces[T](values: Sequence[T], encode: Callable[[Any], bytes]) -> Iterator[bytes]:
     """Yield the sorted values as a MessagePack array, in chunks. Chunks are empty while sorting."""
     yield array_head(len(values))
     runs = []

@@ -202,7 +202,7 @@ def read_back(value: object) -> Any:
 
 
 @lru_cache(_DECODERS_MAX)
-def _decoder_of(kind: Hashable) -> "msgspec.msgpack.Decoder[Any]":
+def _decoder_of(kind: Hashable) -> msgspec.msgpack.Decoder[Any]:
     return msgspec.msgpack.Decoder(cast(type, kind))
 
 

@@ -9,11 +9,11 @@ Checked by: tests/app/node/background/test_event_contracts.py
 """
 
 from collections.abc import Iterator, Mapping, Sequence, Set
-from typing import Annotated, Any, Final, TypeAlias
+from typing import Annotated, Any, Final
 
 import msgspec
 
-JsonSchema: TypeAlias = dict[str, Any]
+type JsonSchema = dict[str, Any]
 
 _NODES_MAX: Final = 10_000
 """Bounds the work on a schema that another team has written."""
@@ -47,7 +47,7 @@ class ReadField(msgspec.Struct, frozen=True, omit_defaults=True):
         return {self.path.rpartition(".")[2], *self.aliases}
 
 
-Reads: TypeAlias = Mapping[str, Sequence[ReadField]]
+type Reads = Mapping[str, Sequence[ReadField]]
 """The kinds of event that a reader handles, each with the fields that it uses."""
 
 

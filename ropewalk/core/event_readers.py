@@ -44,7 +44,7 @@ class ReaderCursor(NamedTuple):
     through: int = 0
 
     @classmethod
-    def unpacked(cls, number: int) -> "ReaderCursor":
+    def unpacked(cls, number: int) -> ReaderCursor:
         """Decode a mailbox number."""
         rest, through = divmod(number, 1 << _NUMBER_BITS)
         generation, mode = divmod(rest, 1 << _MODE_BITS)
@@ -55,7 +55,7 @@ class ReaderCursor(NamedTuple):
         """The cursor as a mailbox number."""
         return (self.generation << _MODE_BITS | self.mode) << _NUMBER_BITS | self.through
 
-    def moved(self, mode: ReaderMode, through: int, *, rewinds: bool) -> "ReaderCursor":
+    def moved(self, mode: ReaderMode, through: int, *, rewinds: bool) -> ReaderCursor:
         """Return the cursor that replaces this one. It goes back only if it `rewinds` or changes its mode."""
         if mode is self.mode and (through >= self.through or not rewinds):
             return self._replace(through=max(through, self.through))

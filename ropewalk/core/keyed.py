@@ -25,7 +25,7 @@ from contextlib import suppress
 from functools import reduce
 from itertools import chain
 from operator import or_
-from typing import Final, Generic, TypeVar, cast, get_args
+from typing import Final, TypeVar, cast, get_args
 
 import msgspec
 
@@ -98,10 +98,9 @@ MessagePack never uses this byte, so no query has it.
 
 V = TypeVar("V")
 C = TypeVar("C")
-Q = TypeVar("Q")
 
 
-class Entry(msgspec.Struct, Generic[C], frozen=True, gc=False):
+class Entry[C](msgspec.Struct, frozen=True, gc=False):
     """One command, with the time (nanoseconds since 1970, UTC) and log position at which it is applied.
 
     `sender` is the log of the sending partition, and empty for callers' commands and timers. `version` and `settings`
@@ -127,7 +126,7 @@ class Entry(msgspec.Struct, Generic[C], frozen=True, gc=False):
     restores: Sequence[Restore] = ()
 
 
-class Applied(msgspec.Struct, Generic[V], frozen=True, gc=False):
+class Applied[V](msgspec.Struct, frozen=True, gc=False):
     """The result of a command: its reply, the values it writes (None deletes the key), and its effects."""
 
     reply: object
@@ -159,7 +158,7 @@ _COMPARED_MAX: Final = 1_000
 """The number of values, and of timers, sampled for renamed fields at startup. It takes a few ms."""
 
 
-class KeyedMachine(Generic[V, C, Q]):
+class KeyedMachine[V, C, Q]:
     """A state machine built from a pure `apply` function over a mapping from keys to values.
 
     `commands` is a msgspec struct type or a union of tagged ones, `value` the type of the state's values, and `reply`
@@ -773,7 +772,7 @@ class KeyedMachine(Generic[V, C, Q]):
         return later[0][2] if later else b""
 
 
-def state_of(machine: KeyedMachine[V, C, Q]) -> Mapping[str, V]:
+def state_of[V, C, Q](machine: KeyedMachine[V, C, Q]) -> Mapping[str, V]:
     """Return a machine's state, as its queries see it."""
     return machine._state
 

@@ -18,7 +18,6 @@ from collections import Counter, defaultdict, deque
 from collections.abc import Collection, Mapping, Sequence
 from enum import Enum, auto
 from itertools import pairwise
-from typing import TypeAlias
 
 
 class BalanceGoal(Enum):
@@ -35,7 +34,7 @@ class BalanceGoal(Enum):
     """Services with one partition, such as a job queue and a journal, have different leaders."""
 
 
-_Vertex: TypeAlias = tuple[str, ...]
+type _Vertex = tuple[str, ...]
 
 
 def plan_handovers(

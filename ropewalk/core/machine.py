@@ -72,7 +72,7 @@ class Program(msgspec.Struct, frozen=True, array_like=True):
     rules: int = 0
     version: int = 0
 
-    def is_newer_than(self, other: "Program") -> bool:
+    def is_newer_than(self, other: Program) -> bool:
         """Return True if this program may write records that `other` can't read."""
         return self.rules > other.rules or self.version > other.version
 
@@ -292,7 +292,7 @@ class Saved(msgspec.Struct, frozen=True):
         """The names of all blobs. They are complete once `later` has been read."""
         return [*self.blobs, *chain.from_iterable(self.later_blobs)]
 
-    def joined(self, other: "Saved", *, prefix: str = "") -> "Saved":
+    def joined(self, other: Saved, *, prefix: str = "") -> Saved:
         """Return a snapshot with the parts of both. Those of `other` get a prefix."""
         return Saved(
             {**self.parts, **{prefix + name: part for name, part in other.parts.items()}},
@@ -301,7 +301,7 @@ class Saved(msgspec.Struct, frozen=True):
             [*self.later_blobs, *other.later_blobs],
         )
 
-    def finished(self) -> "Saved":
+    def finished(self) -> Saved:
         """Read `later` now, and return the same snapshot without it."""
         parts = {**self.parts, **{name: b"".join(chunks) for name, chunks in self.later.items()}}
         return Saved(parts, self.all_blobs)
@@ -518,7 +518,7 @@ class Growing(Protocol):
         """Return the number of stored items that belong to just one partition."""
         ...
 
-    def take_share(self, whole: "Growing") -> int:
+    def take_share(self, whole: Growing) -> int:
         """Take this partition's share of `whole`, which is being split, and return the number of items taken.
 
         Raises Rejected if `whole` can't be split in its current state.

@@ -85,7 +85,7 @@ class Delivery(msgspec.Struct, frozen=True, array_like=True, tag="delivery"):
     traces: Sequence[Traced] = ()
     version: int = 0
 
-    def before(self, ends: Mapping[str, int]) -> "Delivery":
+    def before(self, ends: Mapping[str, int]) -> Delivery:
         """Return the delivery without the messages from its sender's number in `ends` on."""
         if self.sender not in ends:
             return self

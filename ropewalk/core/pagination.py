@@ -13,11 +13,9 @@ from collections.abc import Callable, Hashable, Sequence
 from functools import cache
 from operator import itemgetter
 from types import GenericAlias, new_class
-from typing import Any, Final, Generic, TypeVar, cast
+from typing import Any, Final, cast
 
 import msgspec
-
-R = TypeVar("R")
 
 ROWS_DEFAULT: Final = 100
 """Default number of rows in a page."""
@@ -36,7 +34,7 @@ class Paged(msgspec.Struct, frozen=True, kw_only=True):
     limit: int = ROWS_DEFAULT
 
 
-class Page(msgspec.Struct, Generic[R], frozen=True):
+class Page[R](msgspec.Struct, frozen=True):
     """One page of rows. `next` is the cursor to pass as `after` for the next page, or None on the last."""
 
     items: Sequence[R]
@@ -48,7 +46,7 @@ def limit_description(rows_max: int = ROWS_MAX) -> str:
     return f"How many rows to return, up to {rows_max}."
 
 
-def page_of(rows: Sequence[R], asked: Paged, *, cursor: str) -> Page[R]:
+def page_of[R](rows: Sequence[R], asked: Paged, *, cursor: str) -> Page[R]:
     """Return the first `asked.limit` rows as a page. `cursor` names the field that becomes `next`."""
     return Page(rows[: asked.limit], next_after(rows, asked.limit, cursor=cursor))
 
@@ -70,7 +68,7 @@ def joined_by(field: str) -> Callable[[Paged, Sequence[Sequence[Any]]], list[Any
     return join
 
 
-def page_type(row: type[R], name: str = "") -> type[Page[R]]:
+def page_type[R](row: type[R], name: str = "") -> type[Page[R]]:
     """Return a `Page` type for `row` that has its own name in the API documentation."""
     return cast("type[Page[R]]", _page_type(cast(Hashable, row), name or f"{row.__name__}Page"))
 

@@ -421,7 +421,7 @@ class Partition:
         self.begin_anew(partitions=partitions, keeps_events=keeps_events)
         return cast(Divisible, self.machine).keep(belongs)
 
-    def take_share(self, whole: "Partition", *, partitions: int, keeps_events: bool) -> int:
+    def take_share(self, whole: Partition, *, partitions: int, keeps_events: bool) -> int:
         """Take this partition's share of `whole` in a split, like `divide` but for a `Growing` machine."""
         parts = whole.save().parts
         self._load_own(parts, msgspec.msgpack.decode(parts["partition"], type=_Saved))

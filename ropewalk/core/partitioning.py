@@ -56,7 +56,7 @@ class PartitionMap(msgspec.Struct, frozen=True, array_like=True, dict=True, cach
         """Return the partition from which one was split, or None if the service was created with it."""
         return self.shares[partition].parent
 
-    def children_of(self, partition: int, before: "PartitionMap") -> list[int]:
+    def children_of(self, partition: int, before: PartitionMap) -> list[int]:
         """Return the partitions that were split from one since an earlier map."""
         return [each for each in range(before.partitions, self.partitions) if self.shares[each].parent == partition]
 
@@ -64,7 +64,7 @@ class PartitionMap(msgspec.Struct, frozen=True, array_like=True, dict=True, cach
         """Return True if a partition has a single key."""
         return self.shares[partition].modulus == _PINNED
 
-    def grown(self, partitions: int) -> "PartitionMap":
+    def grown(self, partitions: int) -> PartitionMap:
         """Return the map after the largest shares are divided. A multiple gives equal ones. Raises Rejected."""
         self._check_growth(partitions)
         parts = {number: 1 for number in range(self.partitions) if not self.is_pinned(number)}
@@ -77,7 +77,7 @@ class PartitionMap(msgspec.Struct, frozen=True, array_like=True, dict=True, cach
             added += [HashShare(old.residue + old.modulus * n, old.modulus * count, number) for n in range(1, count)]
         return PartitionMap((*kept, *sorted(added)))
 
-    def with_pinned(self, key: str) -> "PartitionMap":
+    def with_pinned(self, key: str) -> PartitionMap:
         """Return the map with a new partition for one key. Raises Rejected."""
         self._check_growth(self.partitions + 1)
         if self.is_pinned(owner := self.owner_of(hash_of(key))):

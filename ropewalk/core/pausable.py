@@ -6,14 +6,12 @@ Checked by: tests/app/node/preflight/test_sliced_checks.py
 """
 
 from collections.abc import Generator
-from typing import TypeAlias, TypeVar, cast
+from typing import cast
 
-T = TypeVar("T")
-
-Pausable: TypeAlias = Generator[None, None, T]
+type Pausable[T] = Generator[None, None, T]
 
 
-def run_to_end(work: Pausable[T]) -> T:
+def run_to_end[T](work: Pausable[T]) -> T:
     """Return the result of some work, without pausing it."""
     try:
         while True:

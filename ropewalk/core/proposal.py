@@ -69,7 +69,7 @@ class Evaluation(Protocol):
     Each command sees the applied state and the writes of the commands before it.
     """
 
-    waiting: "WaitingEvaluation | None"
+    waiting: WaitingEvaluation | None
     """Its waiting commands, if commands may wait."""
     has_messages: bool
     """True if the record delivers messages. The leader sets it."""
@@ -84,7 +84,7 @@ class Evaluation(Protocol):
     is_full: bool
     """True if the record should end, because its results are large or its commands were slow."""
 
-    def successor(self, unapplied: int = 1) -> "Evaluation | None":
+    def successor(self, unapplied: int = 1) -> Evaluation | None:
         """Begin the next record on these results, which must be complete. Return None if it must wait for them.
 
         At most the last `unapplied` records, including this one, are not applied yet.
@@ -330,7 +330,7 @@ class Proposal:
         self.requests.append(attributed(Request(request_id, summary), request.caller))
         return True
 
-    def successor(self, unapplied: int = 1) -> "Proposal | None":
+    def successor(self, unapplied: int = 1) -> Proposal | None:
         """Begin the next record before the last `unapplied` ones are applied, if the machine can."""
         if (evaluation := self.evaluation.successor(unapplied)) is None:
             return None

@@ -41,14 +41,14 @@ def check_nesting(encoded: bytes, levels_max: int = COMMAND_NESTING_MAX) -> None
         raise ValueError(f"It is nested deeper than the limit of {levels_max:,} levels.")
 
 
-def check_value_nesting(encoded: bytes, decoder: "msgspec.msgpack.Decoder[Any]") -> None:
+def check_value_nesting(encoded: bytes, decoder: msgspec.msgpack.Decoder[Any]) -> None:
     """Do as `check_nesting` for what `apply` has returned, unless the decoder's type bounds its depth."""
     if len(encoded) > VALUE_NESTING_MAX and _has_any_depth(decoder):
         check_nesting(encoded, VALUE_NESTING_MAX)
 
 
 @lru_cache(256)
-def _has_any_depth(decoder: "msgspec.msgpack.Decoder[Any]") -> bool:
+def _has_any_depth(decoder: msgspec.msgpack.Decoder[Any]) -> bool:
     return _is_unbounded(msgspec.inspect.type_info(decoder.type), {})
 
 

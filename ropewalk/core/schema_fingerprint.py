@@ -150,7 +150,7 @@ def _note_omits(described: object, omits: dict[type, bool], seen: set[type]) -> 
             _note_omits(described.type, omits, seen)
 
 
-def _config_of(cls: type) -> "msgspec.structs.StructConfig":
+def _config_of(cls: type) -> msgspec.structs.StructConfig:
     """Return a struct's configuration, also for a parameterized generic struct."""
     config: msgspec.structs.StructConfig = getattr(get_origin(cls) or cls, "__struct_config__")  # noqa: B009
     return config

@@ -16,14 +16,12 @@ Checked by: tests/core/test_trace_context.py
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import wraps
 from itertools import repeat, takewhile
-from typing import Concatenate, Final, ParamSpec
+from typing import Concatenate, Final
 
 import msgspec
 
 from ropewalk.core.limits import TRACED_AHEAD_S
 from ropewalk.core.machine import Batch, Causes, Failure, Request, Step
-
-P = ParamSpec("P")
 
 UNTRACED: Final = b""
 """The empty context, for work that is not traced."""
@@ -70,11 +68,11 @@ def contexts_in(runs: Iterable[Traced]) -> dict[int, bytes]:
     return {number: run.context for run in runs for number in range(run.first, run.first + run.count)}
 
 
-def _contained(method: Callable[Concatenate["Traces", P], None]) -> Callable[Concatenate["Traces", P], None]:
+def _contained[**P](method: Callable[Concatenate[Traces, P], None]) -> Callable[Concatenate[Traces, P], None]:
     """Let an error cost only a record's contexts. The record is committed, so raising would stop every start too."""
 
     @wraps(method)
-    def contained(traces: "Traces", /, *args: P.args, **kwargs: P.kwargs) -> None:
+    def contained(traces: Traces, /, *args: P.args, **kwargs: P.kwargs) -> None:
         try:
             method(traces, *args, **kwargs)
         except Exception as error:  # noqa: BLE001 - such as a machine's wrong `Causes`

@@ -48,7 +48,7 @@ class VectorClock(Mapping[str, Position]):
         return self._text
 
     @classmethod
-    def parse(cls, text: str) -> "VectorClock":
+    def parse(cls, text: str) -> VectorClock:
         """Parse the text form of a clock. Raises Rejected if it is invalid."""
         positions: dict[str, Position] = {}
         for part in filter(None, text.split(",")):
@@ -62,7 +62,7 @@ class VectorClock(Mapping[str, Position]):
         """Return the clock's position for the log `name`, or `START` if it has none."""
         return self._positions.get(name, START)
 
-    def merged(self, other: Mapping[str, Position]) -> "VectorClock":
+    def merged(self, other: Mapping[str, Position]) -> VectorClock:
         """Return the element-wise maximum of this clock and `other`."""
         names = {**self._positions, **other}
         return VectorClock({name: max(self.at(name), other.get(name, START)) for name in names})

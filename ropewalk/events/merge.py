@@ -15,9 +15,7 @@ import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from heapq import merge
-from typing import Final, Generic, NamedTuple, TypeVar
-
-T = TypeVar("T")
+from typing import Final, NamedTuple
 
 _PAUSE_PER_LOG_S: Final = 0.005
 """Limits a reader to 200 reads of a log's end a second. In a cluster, each may cost a record."""
@@ -45,13 +43,13 @@ class Horizons:
             return self._ends
 
 
-class _Waiting(NamedTuple, Generic[T]):
+class _Waiting[T](NamedTuple):
     items: deque[tuple[int, int, T]]
     through: int
     horizon: Sequence[int]
 
 
-class TimeMerge(Generic[T]):
+class TimeMerge[T]:
     """The merge for one consumer. It calls `emit` with items in order, and again with the same if that raises."""
 
     def __init__(self, emit: Callable[[list[T]], Awaitable[None]]) -> None:

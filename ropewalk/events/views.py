@@ -18,7 +18,7 @@ import math
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import Any, Final, Generic, TypeVar, cast
+from typing import Any, Final, cast
 
 import msgspec
 
@@ -38,8 +38,6 @@ from ropewalk.storage.ports.read_levels import Stale
 from ropewalk.storage.views.port import Generation, Present, Tables, View
 from ropewalk.storage.views.tables import MemoryTables
 
-V = TypeVar("V")
-
 LOG = logging.getLogger("ropewalk")
 
 _NANOSECONDS: Final = 1_000_000_000
@@ -55,7 +53,7 @@ _FOLDED_AT_ONCE: Final = 256
 _REMEDY: Final = "Give it `begin=`, which starts from the state, or accept the loss with may_lack=True."
 
 
-class Seen(msgspec.Struct, Generic[V], frozen=True):
+class Seen[V](msgspec.Struct, frozen=True):
     """A view's value, and the age of the oldest event not yet in the view (0 if it is up to date)."""
 
     value: V | None
@@ -71,14 +69,14 @@ class Staleness(msgspec.Struct, frozen=True):
 
 
 @asynccontextmanager
-async def open_view(
+async def open_view[V](
     view: View[V],
     node: ServiceHandle,
     tables: Tables | None = None,
     *,
     may_lack: bool = False,
     clock_ns: Callable[[], int] = now_ns,
-) -> AsyncIterator["ReadModel[V]"]:
+) -> AsyncIterator[ReadModel[V]]:
     """Maintain a view of `node`'s events until the block ends, in `tables` or else in memory.
 
     If the tables hold another version of the view, that one serves unchanged while the new one is built. It keeps
@@ -95,7 +93,7 @@ async def open_view(
         model.close()
 
 
-class ReadModel(Generic[V]):
+class ReadModel[V]:
     """A running view, returned by `open_view`."""
 
     def __init__(
@@ -346,7 +344,7 @@ async def _newest(partition: PartitionHandle, max_age_s: float) -> int:
     return await retry(read, pause_s=_LOOK_AGAIN_S)
 
 
-async def _must_begin_again(generation: Generation[V], service: ServiceHandle) -> bool:
+async def _must_begin_again[V](generation: Generation[V], service: ServiceHandle) -> bool:
     """Return True if a view must be rebuilt, after a split or because it has fallen behind retention."""
     feeds = await read_feeds(service)
     begun = [generation.has_begun(log_name) for log_name in feeds]
@@ -355,13 +353,13 @@ async def _must_begin_again(generation: Generation[V], service: ServiceHandle) -
     return was_split or any(_is_outrun(generation, log_name, page.oldest) for log_name, page in feeds.items())
 
 
-def _is_outrun(generation: Generation[V], log_name: str, oldest: int) -> bool:
+def _is_outrun[V](generation: Generation[V], log_name: str, oldest: int) -> bool:
     """Return True if a view's next events have expired, but it can be rebuilt from the partition's state."""
     is_behind = generation.after(log_name) + 1 < oldest
     return is_behind and generation.view.begin is not None and generation.has_begun(log_name)
 
 
-async def _reach_all(generation: Generation[V], service: ServiceHandle) -> dict[str, int]:
+async def _reach_all[V](generation: Generation[V], service: ServiceHandle) -> dict[str, int]:
     """Begin a generation if it is new, `_reach` all partitions, and return each log's last event number."""
     if not generation.has_begun(service.partitions[0].log_name):
         await _begin(generation, service)
@@ -374,7 +372,7 @@ async def _reach_all(generation: Generation[V], service: ServiceHandle) -> dict[
     return lasts
 
 
-async def _begin(generation: Generation[V], service: ServiceHandle) -> None:
+async def _begin[V](generation: Generation[V], service: ServiceHandle) -> None:
     """Start a generation from the partitions' state. Raises NotAccepted if a split moves keys meanwhile."""
 
     def beginning(log_name: str, read: Callable[[bytes], bytes], last: int) -> tuple[Mapping[str, V | None], int]:
@@ -395,7 +393,7 @@ async def _begin(generation: Generation[V], service: ServiceHandle) -> None:
         generation.begin(partition.log_name, values, after=last)
 
 
-async def _reach(generation: Generation[V], partition: PartitionHandle) -> int:
+async def _reach[V](generation: Generation[V], partition: PartitionHandle) -> int:
     """Advance a generation to a partition's retained events, and return the last event's number.
 
     It skips lost events, or raises NotAccepted if the view can be rebuilt from the partition's state instead. Raises

@@ -34,7 +34,7 @@ class _Period(NamedTuple):
     def has_option(self) -> bool:
         return self.number % 2 == 1
 
-    def next(self) -> "_Period":
+    def next(self) -> _Period:
         return _Period(self.number + 1)
 
 

@@ -11,16 +11,15 @@ import time
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, suppress
-from typing import Any, Generic, TypeVar
+from typing import Any, TypeVar
 from weakref import WeakSet
 
 from ropewalk.host.greenlets import has_green_threads, isolated_loop
 
-T = TypeVar("T")
 A = TypeVar("A")
 
 
-class _Run(Generic[T]):
+class _Run[T]:
     """One thread, from opening the resource until closing it."""
 
     loop: asyncio.AbstractEventLoop
@@ -52,7 +51,7 @@ class _Run(Generic[T]):
                 self.resource.set_exception(error)
 
 
-class BackgroundLoop(Generic[T]):
+class BackgroundLoop[T]:
     """A thread named `name` that enters `opening()` at the first use, and leaves it at `close`."""
 
     def __init__(self, opening: Callable[[], AbstractAsyncContextManager[T]], *, name: str) -> None:
@@ -62,7 +61,7 @@ class BackgroundLoop(Generic[T]):
         _LOOPS.add(self)
 
     @property
-    def _lock(self) -> "threading.RLock":
+    def _lock(self) -> threading.RLock:
         # gunicorn applies gevent's patches after the fork. An earlier lock would not keep greenlets apart.
         is_green = has_green_threads()
         return self._locks.get(is_green) or self._locks.setdefault(is_green, threading.RLock())
@@ -106,7 +105,7 @@ def thread_safe_clock() -> Callable[[], float]:
     return loop.time if is_virtual else time.monotonic
 
 
-_LOOPS: "WeakSet[BackgroundLoop[Any]]" = WeakSet()
+_LOOPS: WeakSet[BackgroundLoop[Any]] = WeakSet()
 _INHERITED: list[object] = []
 """A parent's loops. Collecting them in a child would unregister sockets from the selector that both share."""
 

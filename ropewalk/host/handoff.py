@@ -13,25 +13,22 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from concurrent.futures import CancelledError, Future, InvalidStateError
 from contextlib import suppress
 from contextvars import Context, copy_context
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import msgspec
 
-T = TypeVar("T")
-A = TypeVar("A")
 
-
-class Handed(msgspec.Struct, Generic[T], eq=False):
+class Handed[T](msgspec.Struct, eq=False):
     """An item of work, with its caller's future, loop and context. A `task` is cancelled if the caller leaves."""
 
     work: T
-    future: "asyncio.Future[Any] | Future[Any]"
+    future: asyncio.Future[Any] | Future[Any]
     loop: asyncio.AbstractEventLoop | None
     context: Context
-    task: "asyncio.Task[None] | None" = None
+    task: asyncio.Task[None] | None = None
 
 
-class Handoff(Generic[T, A]):
+class Handoff[T, A]:
     """A queue to the running loop, on which `receive` gets the items. `closed` makes the error for `close`."""
 
     def __init__(self, receive: Callable[[Sequence[Handed[T]]], None], closed: Callable[[], Exception]) -> None:
@@ -132,7 +129,7 @@ class Handoff(Generic[T, A]):
         _call_unless_closed(self._loop, forget)
 
 
-def run_blocking(work: Coroutine[Any, Any, A], loop: asyncio.AbstractEventLoop) -> A:
+def run_blocking[A](work: Coroutine[Any, Any, A], loop: asyncio.AbstractEventLoop) -> A:
     """Do as `asyncio.run_coroutine_threadsafe(work, loop).result()` does, with a lock in place of a second future."""
     running = threading.Lock()
     ended: list[asyncio.Task[A]] = []
@@ -157,7 +154,7 @@ def _call_unless_closed(loop: asyncio.AbstractEventLoop, callback: Callable[...,
         loop.call_soon_threadsafe(callback, *arguments)
 
 
-def _resolve(outcomes: Iterable[tuple["asyncio.Future[Any] | Future[Any]", object]]) -> None:
+def _resolve(outcomes: Iterable[tuple[asyncio.Future[Any] | Future[Any], object]]) -> None:
     for future, outcome in outcomes:
         try:
             if isinstance(outcome, Exception):

@@ -25,7 +25,7 @@ LOG = logging.getLogger("ropewalk")
 Errors = type[Exception] | tuple[type[Exception], ...]
 
 
-async def retry(
+async def retry[T](
     attempt: Callable[[], Awaitable[T]],
     *,
     pause_s: float | Sequence[float],
@@ -64,7 +64,7 @@ class RetryLoop:
         pause_s: float,
         on: Errors = RopewalkError,
         warns_once: bool = False,
-        group: "list[RetryLoop] | None" = None,
+        group: list[RetryLoop] | None = None,
     ) -> None:
         self.failure: Exception | None = None
         """The last error. An attempt that runs for ever sets this to None when it makes progress."""

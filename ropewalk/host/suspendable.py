@@ -11,17 +11,15 @@ import threading
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextvars import ContextVar, copy_context
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from ropewalk.host.watchdog import unwatched
-
-T = TypeVar("T")
 
 _Requests = queue.SimpleQueue[tuple[Callable[[], Awaitable[Any]], Future[Any]] | None]
 _REQUESTS: Final[ContextVar[_Requests]] = ContextVar("ropewalk_suspendable")
 
 
-async def run_suspendable(work: Callable[[], T]) -> T:
+async def run_suspendable[T](work: Callable[[], T]) -> T:
     """Return the result of a function that may call `wait_on_loop`."""
     # gevent may have replaced the class after this module was imported.
     requests: _Requests = queue.SimpleQueue()
@@ -55,7 +53,7 @@ async def run_suspendable(work: Callable[[], T]) -> T:
     return outcome.result()
 
 
-def wait_on_loop(begin: Callable[[], Awaitable[T]]) -> T:
+def wait_on_loop[T](begin: Callable[[], Awaitable[T]]) -> T:
     """Let the loop run until it has awaited `begin()`, and return the result. No time limit counts the wait."""
     reply = Future[T]()
     with unwatched():

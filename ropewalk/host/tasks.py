@@ -17,13 +17,11 @@ Checked by: tests/host/test_tasks.py
 import asyncio
 from collections.abc import AsyncIterator, Coroutine
 from contextlib import asynccontextmanager, suppress
-from typing import Any, TypeVar, cast
-
-T = TypeVar("T")
+from typing import Any, cast
 
 
 @asynccontextmanager
-async def open_tasks() -> AsyncIterator["Tasks"]:
+async def open_tasks() -> AsyncIterator[Tasks]:
     """Open a task group that is awaited when the block ends. An error cancels all its tasks."""
     own = cast("asyncio.Task[object]", asyncio.current_task())
     cancellations = own.cancelling()
@@ -59,7 +57,7 @@ class Tasks(asyncio.TaskGroup):
         super().__init__()
         self.running: set[asyncio.Task[Any]] = set()
 
-    def create_task(self, coro: Any, **options: Any) -> "asyncio.Task[Any]":
+    def create_task(self, coro: Any, **options: Any) -> asyncio.Task[Any]:
         task = super().create_task(coro, **options)
         self.running.add(task)
         task.add_done_callback(self.running.discard)
@@ -90,14 +88,14 @@ async def is_set_within(event: asyncio.Event, timeout_s: float | None) -> bool:
         return False
 
 
-def fail_future(future: "asyncio.Future[Any] | None", error: Exception) -> None:
+def fail_future(future: asyncio.Future[Any] | None, error: Exception) -> None:
     """Fail a future if it is pending. Nothing is logged if nobody awaits it any more."""
     if future is not None and not future.done():
         future.set_exception(error)
         future.exception()
 
 
-def shielded(shared: "asyncio.Future[T]") -> "asyncio.Future[T]":
+def shielded[T](shared: asyncio.Future[T]) -> asyncio.Future[T]:
     """Return a cancellable view of a future. `asyncio.shield` may log a later error (CPython 156321)."""
     if shared.done():
         return shared

@@ -15,12 +15,10 @@ from contextlib import closing
 from functools import partial
 from itertools import count
 from time import monotonic, thread_time
-from typing import Final, TypeVar, cast
+from typing import Final, cast
 from weakref import WeakValueDictionary
 
 from ropewalk.host.suspendable import wait_on_loop
-
-T = TypeVar("T")
 
 SLICE_S: Final = 0.001
 """A call takes several turns of the loop and of a writer's thread, and may wait for one slice before each."""
@@ -105,7 +103,7 @@ def time_slices() -> TimeSlices:
     return _BY_LOOP.setdefault(id(loop), TimeSlices(loop))
 
 
-async def run_in_slices(work: Generator[None, None, T], *, after_pause: Callable[[], None] = lambda: None) -> T:
+async def run_in_slices[T](work: Generator[None, None, T], *, after_pause: Callable[[], None] = lambda: None) -> T:
     """Return the result of a generator, which yields where it may pause. `after_pause` may raise to end it.
 
     It stays in the loop's thread, so it may use objects that are bound to that thread.
@@ -124,7 +122,7 @@ async def run_in_slices(work: Generator[None, None, T], *, after_pause: Callable
                 ends_s = slices.clock() + slice_s
 
 
-async def paced(pieces: Iterator[T]) -> AsyncIterator[T]:
+async def paced[T](pieces: Iterator[T]) -> AsyncIterator[T]:
     """Yield the results of background work that nobody waits for, and pause after each short slice of it.
 
     Mere turns of the loop would keep its thread busy, and a writer's thread waiting for the interpreter's lock.

@@ -104,7 +104,7 @@ class Budgets:
         return (*_OTHERS, (caller.name, _UNLIMITED))
 
 
-def admit(scope: Scope, caller: Caller | None) -> "Claim":
+def admit(scope: Scope, caller: Caller | None) -> Claim:
     """Count a request until its claim is closed. Raises Problem (429), or NotAccepted if the process is full."""
     budgets = scope.get(BUDGETS) or _budgets_of_thread()
     claim = Claim(budgets, budgets.path_of(caller, scope))
@@ -117,7 +117,7 @@ def admit(scope: Scope, caller: Caller | None) -> "Claim":
     return claim
 
 
-def admit_together(scope: Scope, caller: Caller | None, requests: int) -> "Claim | None":
+def admit_together(scope: Scope, caller: Caller | None, requests: int) -> Claim | None:
     """Count several requests in one claim, or return None if not all of them fit."""
     budgets = scope.get(BUDGETS) or _budgets_of_thread()
     claim = Claim(budgets, budgets.path_of(caller, scope), requests)
@@ -200,7 +200,7 @@ class Claim:
         for account in self._accounts:
             account.requests -= 1
 
-    def split(self) -> "Claim":
+    def split(self) -> Claim:
         """Move one of the claim's requests to a claim of its own."""
         own = Claim(self._budgets, [(each.name, each.share) for each in self._accounts])
         self.release()

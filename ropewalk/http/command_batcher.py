@@ -11,7 +11,6 @@ Checked by: tests/systems/payments/cards/test_server.py
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Generic, TypeVar
 
 from ropewalk.core.callers import Caller
 from ropewalk.core.machine import NO_ID, Request
@@ -20,12 +19,10 @@ from ropewalk.net.request_batcher import Batcher
 from ropewalk.runtime.service.handles import Answers, ServiceHandle
 lazy from ropewalk.runtime.calls.pipeline import request_for
 
-R = TypeVar("R")
-
 CommandFailure = NotAccepted | OutcomeUnknown | Rejected
 
 
-class CommandBatcher(Generic[R]):
+class CommandBatcher[R]:
     """A batcher for one partition. `tasks` must outlive it, and `call_max` commands must fit one record.
 
     If the machine deduplicates all its commands, set `retries_max`. A batch whose outcome is unknown, as after a

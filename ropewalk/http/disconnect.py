@@ -5,16 +5,13 @@ Checked by: tests/http/test_reverse_proxy.py, test_blob_response.py
 
 import asyncio
 from collections.abc import Coroutine
-from typing import TypeVar
 
 from starlette.types import Receive
 
 from ropewalk.host.tasks import open_tasks
 
-T = TypeVar("T")
 
-
-async def unless_disconnected(answering: Coroutine[object, object, T], receive: Receive) -> T | None:
+async def unless_disconnected[T](answering: Coroutine[object, object, T], receive: Receive) -> T | None:
     """Await a response, but cancel it and return None if the client disconnects: it may hold a slot or lease."""
     async with open_tasks() as tasks:
         answered = tasks.create_task(answering)

@@ -19,7 +19,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Se
 from functools import cache
 from http import HTTPStatus
 from types import NoneType, UnionType
-from typing import Any, Final, Generic, Literal, Self, TypeVar, Union, get_args
+from typing import Any, Final, Literal, Self, Union, get_args
 
 import msgspec
 from starlette.requests import Request as HttpRequest
@@ -62,9 +62,6 @@ from ropewalk.runtime.service.operations import (
     Parameter,
 )
 from ropewalk.storage.ports.read_levels import STRONG, ReadLevel
-
-B = TypeVar("B", bound=msgspec.Struct)
-A = TypeVar("A")
 
 _IN_PATH: Final = re.compile(r"{(\w+)(?::\w+)?}")
 
@@ -114,7 +111,7 @@ class CallOptions(msgspec.Struct, frozen=True):
         return max(0.0, self.until_s - asyncio.get_running_loop().time())
 
 
-class Endpoint(msgspec.Struct, Generic[B, A], frozen=True):
+class Endpoint[B: msgspec.Struct, A](msgspec.Struct, frozen=True):
     """A typed operation that clients can call, locally or over HTTP. Build one with a `Router`.
 
     - `give` is the handler. It returns the response, or a `Reply` with the response and its token.
@@ -282,7 +279,7 @@ def _terms(offer: Endpoint[Any, Any]) -> Sequence[Parameter]:
     return LEVEL_PARAMETERS if offer.method == "GET" else WRITE_PARAMETERS
 
 
-def _reader(offer: Endpoint[B, Any]) -> Callable[[HttpRequest], Awaitable[B]]:
+def _reader[B: msgspec.Struct](offer: Endpoint[B, Any]) -> Callable[[HttpRequest], Awaitable[B]]:
     """Return a function that parses an endpoint's body from an HTTP request."""
     if not offer.in_path:
         return _rest_reader(offer, offer.body)
@@ -300,7 +297,7 @@ def _reader(offer: Endpoint[B, Any]) -> Callable[[HttpRequest], Awaitable[B]]:
     return read
 
 
-def _reader_without_who(offer: Endpoint[B, Any]) -> Callable[[HttpRequest], Awaitable[B]]:
+def _reader_without_who[B: msgspec.Struct](offer: Endpoint[B, Any]) -> Callable[[HttpRequest], Awaitable[B]]:
     """Return a reader for which `who` is optional, because the verified name replaces it."""
     kind = offer.body
     read_lenient = _reader(msgspec.structs.replace(offer, body=with_optional_who(kind)))
@@ -317,7 +314,9 @@ def with_optional_who(kind: type[msgspec.Struct]) -> type[msgspec.Struct]:
     return msgspec.defstruct(kind.__name__, [("who", str, "")], bases=(kind,), kw_only=True, **tag)
 
 
-def _rest_reader(offer: Endpoint[Any, Any], kind: type[B]) -> Callable[[HttpRequest], Awaitable[B]]:
+def _rest_reader[B: msgspec.Struct](
+    offer: Endpoint[Any, Any], kind: type[B]
+) -> Callable[[HttpRequest], Awaitable[B]]:
     """Return a function that parses the fields that are not in the path."""
     if offer.content:
         return _content_reader(offer, kind)
@@ -338,7 +337,9 @@ def _rest_reader(offer: Endpoint[Any, Any], kind: type[B]) -> Callable[[HttpRequ
     return read_body
 
 
-def _content_reader(offer: Endpoint[Any, Any], kind: type[B]) -> Callable[[HttpRequest], Awaitable[B]]:
+def _content_reader[B: msgspec.Struct](
+    offer: Endpoint[Any, Any], kind: type[B]
+) -> Callable[[HttpRequest], Awaitable[B]]:
     """Return a function that parses the `content` field from the body, and the others from the query."""
     in_query = _without(kind, [offer.content])
     kind_of_content = _kind_of_content(offer)

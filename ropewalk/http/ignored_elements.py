@@ -31,7 +31,7 @@ _WARNING: Final = re.compile(r'299 - ("(?:[ !#-\[\]-~]|\\["\\bfnrt]|\\u[0-9a-f]{
 
 _LOG_PAUSE_NS: Final = 600 * 10**9
 
-_LOGGED_NS: Final[WeakKeyDictionary[AttentionList, dict["IgnoredElement", int]]] = WeakKeyDictionary()
+_LOGGED_NS: Final[WeakKeyDictionary[AttentionList, dict[IgnoredElement, int]]] = WeakKeyDictionary()
 """When each node last logged each element."""
 
 

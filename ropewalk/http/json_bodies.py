@@ -15,17 +15,15 @@ import json
 from collections.abc import Callable, Sequence
 from http import HTTPStatus
 from types import GenericAlias, UnionType
-from typing import TypeVar, Union, cast, get_args, get_origin
+from typing import Union, cast, get_args, get_origin
 
 import msgspec
 
 from ropewalk.http.problems import Problem, bad_request
 from ropewalk.text.decoding import UnreadableText, decode
 
-T = TypeVar("T")
 
-
-def body_decoder(kind: type[T]) -> Callable[[bytes], T]:
+def body_decoder[T](kind: type[T]) -> Callable[[bytes], T]:
     """Return a body decoder for a type. It is strict for a struct, a union of structs, or a list of them.
 
     The decoder raises Problem: 400 if the body is not JSON, 422 if it does not match the type.
@@ -59,7 +57,7 @@ def strict(kind: object) -> object:
     return msgspec.defstruct(kind.__name__, (), bases=(kind,), tag=config.tag, forbid_unknown_fields=True)
 
 
-def _decoded(decoder: "msgspec.json.Decoder[T]", body: bytes) -> T:
+def _decoded[T](decoder: msgspec.json.Decoder[T], body: bytes) -> T:
     try:
         return _decoded_as_saved(decoder, body)
     except msgspec.ValidationError as error:
@@ -69,7 +67,7 @@ def _decoded(decoder: "msgspec.json.Decoder[T]", body: bytes) -> T:
         raise bad_request(f"The body is not JSON: {_fault_of(body) or error}") from error
 
 
-def _decoded_as_saved(decoder: "msgspec.json.Decoder[T]", body: bytes) -> T:
+def _decoded_as_saved[T](decoder: msgspec.json.Decoder[T], body: bytes) -> T:
     try:
         return decoder.decode(body)
     except msgspec.ValidationError:

@@ -15,7 +15,7 @@ Checked by: tests/http/test_leader_handlers.py, tests/runtime/cluster/test_round
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -30,10 +30,8 @@ from ropewalk.runtime.calls.placed_partition import remote_leader_of
 from ropewalk.runtime.calls.rpc_server import LEADER_HANDLERS
 from ropewalk.runtime.service.handles import Reply, ServiceHandle
 
-B = TypeVar("B")
 
-
-class LeaderHandler(Generic[B]):
+class LeaderHandler[B]:
     """An idempotent handler that other nodes can run by its name. Create it when its module is imported.
 
     `body` and `answer` are the types of its argument and of its reply's value. If you change them, change the name.

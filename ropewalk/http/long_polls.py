@@ -10,12 +10,10 @@ Checked by: tests/http/test_long_polls.py, test_server.py, test_reverse_proxy.py
 import asyncio
 from collections.abc import Awaitable, Iterator
 from contextlib import contextmanager
-from typing import Final, TypeVar, cast
+from typing import Final, cast
 
 from ropewalk.errors import NotAccepted, OutcomeUnknown
 from ropewalk.net.disconnects import CALLER
-
-T = TypeVar("T")
 
 _GRACE_S: Final = 1.0
 """A caller that has only stopped sending looks like one that has left. It still gets an answer that is ready."""
@@ -65,7 +63,7 @@ class LongPolls:
             self._tasks.discard(task)
 
 
-async def while_caller_waits(poll: Awaitable[T]) -> T:
+async def while_caller_waits[T](poll: Awaitable[T]) -> T:
     """Await a long poll that changes nothing. Raises NotAccepted soon after its caller has disconnected."""
     if (caller := CALLER.get()) is None:
         return await poll

@@ -15,7 +15,7 @@ Checked by: tests/http/test_request_coalescing.py
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Iterable, Sequence
 from functools import partial
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final, TypeVar
 from weakref import WeakValueDictionary
 
 import msgspec
@@ -37,7 +37,7 @@ Send = Callable[[B, float], Awaitable[A]]
 """A function that sends one body, with a deadline in seconds."""
 
 
-class CoalescingRule(msgspec.Struct, Generic[B, A], frozen=True):
+class CoalescingRule[B, A](msgspec.Struct, frozen=True):
     """How to merge requests for an endpoint, and how to split the response.
 
     Requests of the same `kind` may be merged; a kind of None is sent alone. `count` returns the rows in a body, and
@@ -95,16 +95,16 @@ class RequestCoalescer:
             await tasks.__aexit__(None, None, None)
 
 
-class _Waiting(msgspec.Struct, Generic[B, A]):
+class _Waiting[B, A](msgspec.Struct):
     """A queued request, with its row count and deadline."""
 
     body: B
     count: int
     until_s: float
-    answer: "asyncio.Future[A]"
+    answer: asyncio.Future[A]
 
 
-async def _send_together(
+async def _send_together[B, A](
     joins: CoalescingRule[B, A], send: Send[B, A], tasks: Tasks, batch: Sequence[_Waiting[B, A]]
 ) -> None:
     """Send calls as one request, and give each call its part of the response."""
@@ -131,7 +131,7 @@ async def _send_together(
             _fail([each.answer for each in batch], error)
 
 
-def _fail(answers: Iterable["asyncio.Future[Any]"], error: Exception) -> None:
+def _fail(answers: Iterable[asyncio.Future[Any]], error: Exception) -> None:
     for answer in answers:
         if not answer.done():
             answer.set_exception(error)

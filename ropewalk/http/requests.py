@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Collection
 from difflib import get_close_matches
 from http import HTTPStatus
 from itertools import islice
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 from starlette.requests import Request
@@ -30,8 +30,6 @@ from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority
 from ropewalk.runtime.service.operations import DEADLINE, IDEMPOTENCY_KEY, JSON, PRIORITY, TOKEN
 from ropewalk.storage.ports.read_levels import STRONG, AtLeast, ReadLevel, Stale
 lazy from ropewalk.runtime.calls.pipeline import EARLIER_ID, Terms, identify
-
-T = TypeVar("T")
 
 ABOUT_KEYS: Final[dict[str, object]] = {"documentation": "/docs"}
 """Extra members of a problem about an Idempotency-Key: a link to its documentation."""
@@ -158,7 +156,7 @@ def check_query(request: Request, known: Collection[str]) -> None:
             raise bad_request(f"Unknown query parameter {name!r}. Did you mean {nearest[0]!r}?")
 
 
-def query_of(request: Request, kind: type[T]) -> T:
+def query_of[T](request: Request, kind: type[T]) -> T:
     """Parse the URL's query as `kind`.
 
     Raises Problem (400) if it is invalid. An empty `after` is the first page.
@@ -166,7 +164,7 @@ def query_of(request: Request, kind: type[T]) -> T:
     return _converted_query(dict(request.query_params), kind)
 
 
-def _converted_query(query: dict[str, str], kind: type[T]) -> T:
+def _converted_query[T](query: dict[str, str], kind: type[T]) -> T:
     try:
         return msgspec.convert(query, kind, strict=False)
     except msgspec.ValidationError as error:

@@ -96,7 +96,7 @@ async def node_connections(
     more: Sequence[Operation],
     public_url: str,
     hosts: HostCheck | None,
-) -> AsyncIterator[tuple["Closing", Connections]]:
+) -> AsyncIterator[tuple[Closing, Connections]]:
     """Yield the application of a node's services, and the connections of its server, which doesn't listen yet."""
     edge, access = edge_of(nodes, more=more), next(iter(nodes.values())).access
     public, tls = parse_public_url(public_url) if public_url else None, access.server_context if access else None
@@ -116,7 +116,7 @@ def _at_own_host(
 
 
 class _HostChecking:
-    def __init__(self, application: "Closing", hosts: HostCheck) -> None:
+    def __init__(self, application: Closing, hosts: HostCheck) -> None:
         self._application, self._hosts = application, hosts
 
     def __call__(self, scope: Scope, receive: Receive, send: Send) -> Coroutine[Any, Any, None]:

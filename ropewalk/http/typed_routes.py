@@ -217,7 +217,7 @@ def _add_batch(router: Router, types: Types, singles: Mapping[Any, Operation], o
     )
 
 
-def _decoded(replies: "msgspec.msgpack.Decoder[object]", reply: bytes) -> object:
+def _decoded(replies: msgspec.msgpack.Decoder[object], reply: bytes) -> object:
     try:
         return replies.decode(reply)
     except (ValueError, RecursionError) as error:

@@ -63,7 +63,7 @@ class WsgiExchange:
         """Pass on a part of the response, once the server has written the previous one."""
         await self.in_thread(partial(self._sent.append, message))
 
-    def response(self, answering: Future[None], start_response: StartResponse) -> Generator[bytes, None, None]:
+    def response(self, answering: Future[None], start_response: StartResponse) -> Generator[bytes]:
         """Yield the body that the application is `answering` with. Closing this generator cancels the application."""
         try:
             for message in self._response_messages(answering):

@@ -12,11 +12,9 @@ import ssl
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from ipaddress import IPv4Address, ip_address
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from aiohappyeyeballs import start_connection
-
-P = TypeVar("P", bound=asyncio.Protocol)
 
 ATTEMPT_DELAY_S: Final = 0.25
 """How long an address is tried alone before the next is tried concurrently, as RFC 8305 recommends."""
@@ -58,7 +56,7 @@ async def connect(addresses: Sequence[Address], *, delay_s: float = ATTEMPT_DELA
         raise OSError(f"invalid port {addresses[0].place[1]}: {error}") from error
 
 
-async def open_connection(
+async def open_connection[P: asyncio.Protocol](
     protocol: Callable[[], P], host: str, port: int, *, tls: ssl.SSLContext | None = None, tls_name: str = ""
 ) -> P:
     """Connect a new protocol to a server, and return it. Raises OSError on failure.
@@ -70,7 +68,7 @@ async def open_connection(
     return connection
 
 
-async def open_transport(
+async def open_transport[P: asyncio.Protocol](
     protocol: Callable[[], P], connected: socket.socket, *, tls: ssl.SSLContext | None = None, tls_name: str = ""
 ) -> tuple[asyncio.Transport, P]:
     """Hand a connected socket to the event loop, which closes it. Use this instead of `create_connection(sock=…)`."""

@@ -10,13 +10,11 @@ Checked by: tests/net/test_request_batcher.py, tests/runtime/calls/test_remote_p
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from ropewalk.errors import OutcomeUnknown
 from ropewalk.host.tasks import fail_future, is_set_within
 from ropewalk.net.disconnects import CALLER
-
-T = TypeVar("T")
 
 BATCH_BYTES_MAX: Final = 256 * 1_024
 """The size limit of a batch's requests, and of its responses. NATS accepts messages of 1 MB by default."""
@@ -34,7 +32,7 @@ def _no_linger() -> float:
     return 0.0
 
 
-class Batcher(Generic[T]):
+class Batcher[T]:
     """Gathers items, and passes each batch to `send`, in a task that `start` creates.
 
     A batch takes the items of one turn of the event loop, and those of a further `linger_s()` seconds. If earlier
@@ -104,7 +102,7 @@ class RequestBatcher:
             self._answer, start=self._start, size_max=BATCH_BYTES_MAX, linger_s=linger_s, gather_s=gather_s
         )
 
-    def add(self, request: bytes) -> "asyncio.Future[bytes]":
+    def add(self, request: bytes) -> asyncio.Future[bytes]:
         """Add a request to the next batch, and return the future of its response."""
         response: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
         self._batcher.add((request, response), max(len(request), _REQUEST_BYTES_LEAST))
@@ -116,7 +114,7 @@ class RequestBatcher:
         self._sending.add(task)
         task.add_done_callback(self._sending.discard)
 
-    async def _answer(self, batch: list[tuple[bytes, "asyncio.Future[bytes]"]]) -> None:
+    async def _answer(self, batch: list[tuple[bytes, asyncio.Future[bytes]]]) -> None:
         waiting = [(request, future) for request, future in batch if not future.done()]
         if not waiting:
             return

@@ -188,7 +188,7 @@ class RpcConnection(asyncio.Protocol):
             self.settle(number, OutcomeUnknown("The other process did not answer in time."))
 
 
-def resolve(future: "asyncio.Future[Any]", result: object) -> None:
+def resolve(future: asyncio.Future[Any], result: object) -> None:
     """Set a future's result, unless its waiter has given up."""
     if not future.done():
         future.set_result(result)
@@ -197,7 +197,7 @@ def resolve(future: "asyncio.Future[Any]", result: object) -> None:
 def begin_answer(
     name: str,
     handler: Callable[[bytes], Awaitable[bytes]],
-    start_task: Callable[[Coroutine[Any, Any, None]], "asyncio.Task[None]"],
+    start_task: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]],
     request: bytes,
     respond: Callable[[bytes], None],
 ) -> None:

@@ -66,14 +66,14 @@ class TcpLimits(NamedTuple):
 class TcpConnectionOwner(Protocol):
     """The registry of a server's open connections."""
 
-    def opened(self, exchange: "TcpConnection") -> bool:
+    def opened(self, exchange: TcpConnection) -> bool:
         """Register a connection, evicting one that never sent a message if needed.
 
         Return False if it is full.
         """
         ...
 
-    def closed(self, exchange: "TcpConnection") -> None:
+    def closed(self, exchange: TcpConnection) -> None:
         """Forget a connection."""
         ...
 
@@ -214,7 +214,7 @@ class TcpConnection(asyncio.Protocol):
 
 @asynccontextmanager
 async def serving_tcp(
-    open_port: "TcpServer",
+    open_port: TcpServer,
     connected: Callable[[], TcpConnection],
     *,
     host: str,

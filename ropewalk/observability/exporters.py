@@ -43,7 +43,7 @@ def exporters_of(signal: Signal) -> list[Any]:
     return [exporter for exporter in found if exporter is not None]
 
 
-def resource_of(service: str) -> "Resource":
+def resource_of(service: str) -> Resource:
     """Return the OpenTelemetry resource, named by OTEL_SERVICE_NAME, OTEL_RESOURCE_ATTRIBUTES or `service`."""
     # Imported here, as everywhere in this package: a process that sends nothing needs no SDK.
     from opentelemetry.sdk.resources import SERVICE_NAME, Resource

@@ -53,7 +53,7 @@ class CallCounts(msgspec.Struct, frozen=True):
         """The number of all calls."""
         return self.returned + self.refused + self.raised
 
-    def plus(self, other: Self, sign: int = 1) -> "CallCounts":
+    def plus(self, other: Self, sign: int = 1) -> CallCounts:
         """Return the sum, or with a `sign` of -1 the difference."""
         buckets = Counter(self.buckets)
         (buckets.update if sign > 0 else buckets.subtract)(other.buckets)
@@ -76,7 +76,7 @@ class CallCounts(msgspec.Struct, frozen=True):
 class FunctionMeter:
     """The counts of one function since its app was opened."""
 
-    def __init__(self, meters: "FunctionMeters", kind: FunctionKind, name: str) -> None:
+    def __init__(self, meters: FunctionMeters, kind: FunctionKind, name: str) -> None:
         self._meters, self.kind, self.name = meters, kind, name
         self.reset()
 

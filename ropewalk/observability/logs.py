@@ -68,7 +68,7 @@ def exported_logs(service: str, logger: str = "") -> Iterator[None]:
         handler.provider.shutdown()
 
 
-def _exporting_handler(service: str) -> "_Sent | None":
+def _exporting_handler(service: str) -> _Sent | None:
     exporters = exporters_of("logs")
     if not exporters:
         return None

@@ -60,7 +60,7 @@ class Deltas:
     def __init__(self) -> None:
         self._previous: dict[tuple[str, frozenset[object]], Any] = {}
 
-    def since_previous(self, metrics: "Iterable[sdk.export.Metric]") -> "Iterator[sdk.export.Metric]":
+    def since_previous(self, metrics: Iterable[sdk.export.Metric]) -> Iterator[sdk.export.Metric]:
         """Yield the metrics with their sums and histograms converted to deltas since the last call."""
         from opentelemetry.sdk.metrics.export import AggregationTemporality, Histogram, Sum
 
@@ -94,7 +94,7 @@ def _gained(point: Any, before: Any) -> Any:
     return replace(point, count=sum(counts), sum=point.sum - before.sum, bucket_counts=counts)
 
 
-def translated(registry: CollectorRegistry, resource: Any, deltas: Deltas | None = None) -> "sdk.export.MetricsData":
+def translated(registry: CollectorRegistry, resource: Any, deltas: Deltas | None = None) -> sdk.export.MetricsData:
     """Convert all metrics of a Prometheus registry to OpenTelemetry's format."""
     from opentelemetry.sdk.metrics.export import MetricsData, ResourceMetrics, ScopeMetrics
     from opentelemetry.sdk.util.instrumentation import InstrumentationScope
@@ -106,7 +106,7 @@ def translated(registry: CollectorRegistry, resource: Any, deltas: Deltas | None
     return MetricsData([ResourceMetrics(resource, [scope], "")])
 
 
-def _metric(family: Metric) -> "sdk.export.Metric":
+def _metric(family: Metric) -> sdk.export.Metric:
     from opentelemetry.sdk.metrics import export
 
     now_ns = time.time_ns()
@@ -126,7 +126,7 @@ def _metric(family: Metric) -> "sdk.export.Metric":
     return export.Metric(family.name, family.documentation, "", data)
 
 
-def _histograms(samples: Iterable[Sample], now_ns: int) -> Iterator["sdk.export.HistogramDataPoint"]:
+def _histograms(samples: Iterable[Sample], now_ns: int) -> Iterator[sdk.export.HistogramDataPoint]:
     """Convert Prometheus's cumulative histogram buckets to OpenTelemetry's per-bucket counts."""
     from opentelemetry.sdk.metrics.export import HistogramDataPoint
 

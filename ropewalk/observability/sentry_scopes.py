@@ -9,11 +9,9 @@ Checked by: tests/app/callables/test_exceptions.py
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from ropewalk.observability.containment import CONTAINED
-
-T = TypeVar("T")
 
 SDK: Final = "sentry_sdk"
 _USER_NOTE: Final = "_ropewalk_sentry_user"
@@ -41,7 +39,7 @@ def attempt_scope(function: NamedFunction, id_: str, attempt: int) -> AbstractCo
     return _attempt_scope(function, id_, attempt)
 
 
-def run_with_own_user(may_suspend: bool, work: Callable[..., T], *arguments: object) -> T:
+def run_with_own_user[T](may_suspend: bool, work: Callable[..., T], *arguments: object) -> T:
     """Run a command or query, and take back the user that it sets. Its exception keeps that for `report_scope`."""
     sentry: Any = sys.modules.get(SDK)
     if not hasattr(sentry, "get_isolation_scope"):

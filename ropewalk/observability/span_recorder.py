@@ -111,7 +111,7 @@ def note_request(name: str, *, start_ns: int, failed: str, kept: TraceBuffer = K
     kept.add(KeptSpan(*ids, "", name, start_ns, time_ns(), failed))
 
 
-def keeping(kept: TraceBuffer = KEPT, *, scope: str = "") -> "SpanProcessor":
+def keeping(kept: TraceBuffer = KEPT, *, scope: str = "") -> SpanProcessor:
     """Return a span processor that stores sampled spans in the local buffer, optionally only one tracer's."""
     from opentelemetry.sdk.trace import ReadableSpan, SpanProcessor
 

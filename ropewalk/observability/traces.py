@@ -19,7 +19,7 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
 from functools import cache
 from itertools import groupby, islice
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 from opentelemetry import propagate, trace
@@ -33,8 +33,6 @@ from ropewalk.observability.containment import CONTAINED
 from ropewalk.observability.exporters import exporters_of, resource_of
 from ropewalk.observability.span_recorder import Recorder, Sampler, keep_traces, keeping, of_a_caller
 from ropewalk.observability.trace_buffer import SPANS_OF_TRACE
-
-T = TypeVar("T")
 
 TRACER: Final = trace.get_tracer("ropewalk")
 
@@ -383,7 +381,7 @@ def _text(tag: bytes) -> str:
     return text if text.isprintable() and "\N{REPLACEMENT CHARACTER}" not in text else ""
 
 
-def _read(command: bytes, kind: type[T]) -> T:
+def _read[T](command: bytes, kind: type[T]) -> T:
     try:
         return msgspec.msgpack.decode(command, type=kind)
     except ValueError, RecursionError:

@@ -26,7 +26,7 @@ _SAVE_S: Final = 10.0
 """How long the last snapshots may delay the exit."""
 
 
-async def exit_on_lost_writes(engine: "PostgresqlEngine", cluster: Cluster) -> NoReturn:
+async def exit_on_lost_writes(engine: PostgresqlEngine, cluster: Cluster) -> NoReturn:
     """Wait until the database has lost records. Then log that, keep the instance's files, and exit with code 1."""
     parent = os.getppid()
     evidence = await engine.losses.wait()

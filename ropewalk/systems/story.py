@@ -110,7 +110,7 @@ class _System:
             down_s = (outage.back_ns - outage.down_ns) / 10**9
             say(f"The {self.name} is back after {down_s:.1f} s. Buyers have only waited.")
 
-    def _started(self) -> "asyncio.subprocess.Process":
+    def _started(self) -> asyncio.subprocess.Process:
         if self._process is None:
             raise NotAccepted(f"The {self.name} does not run.")
         return self._process

@@ -38,7 +38,7 @@ class Livelock(RuntimeError):
 class _NoWait(selectors.SelectSelector):
     """A selector that advances the loop's virtual time instead of waiting."""
 
-    def __init__(self, loop: "VirtualLoop") -> None:
+    def __init__(self, loop: VirtualLoop) -> None:
         super().__init__()
         self._loop = loop
         self._second = 0
@@ -60,9 +60,7 @@ class _NoWait(selectors.SelectSelector):
 class _NumberedTask(asyncio.Task[T]):
     """A task that hashes by its number, since asyncio cancels a group's tasks in set order."""
 
-    def __init__(
-        self, coroutine: Coroutine[Any, Any, T], *, number: int, loop: "VirtualLoop", **options: Any
-    ) -> None:
+    def __init__(self, coroutine: Coroutine[Any, Any, T], *, number: int, loop: VirtualLoop, **options: Any) -> None:
         self._number = number
         super().__init__(coroutine, loop=loop, **options)
 
@@ -106,7 +104,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         return _NumberedTask(coroutine, number=next(self._tasks), loop=self, **options)
 
 
-def run_virtual(main: Coroutine[Any, Any, T], *, shuffle: Random | None = None) -> T:
+def run_virtual[T](main: Coroutine[Any, Any, T], *, shuffle: Random | None = None) -> T:
     """Run a coroutine to its end in virtual time."""
     with asyncio.Runner(loop_factory=lambda: VirtualLoop(shuffle)) as runner:
         return runner.run(main)

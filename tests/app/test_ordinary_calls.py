@@ -349,7 +349,7 @@ def test_a_finished_migration_outlasts_a_renamed_local_and_the_removal_of_its_cl
         cents = euros * 100
         return {"cents": cents}
 
-    def second(euros: "int") -> dict[str, int]:
+    def second(euros: "int") -> dict[str, int]:  # noqa: UP037
         """Convert."""
         amount = euros * 100
         return {"cents": amount}

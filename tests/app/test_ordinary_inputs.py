@@ -120,7 +120,7 @@ def traced(function):
 
 
 @pytest.mark.parametrize("decorate", [traced, lambda function: function], ids=["wrapped", "plain"])
-@pytest.mark.parametrize("hint", [Iterator[str], Generator[str, None, None], typing.Iterable[str]], ids=str)
+@pytest.mark.parametrize("hint", [Iterator[str], Generator[str], typing.Iterable[str]], ids=str)
 def test_a_generator_has_any_usual_annotation_and_a_decorator(hint, decorate):
     def words():
         yield from ("a", "b")
@@ -134,7 +134,7 @@ def test_an_answer_of_thousands_of_tokens_has_empty_ones():
     tokens = [None, "", *["word "] * 2_000]
 
     @(app := App("desk")).job
-    async def answer() -> AsyncGenerator[str | None, None]:
+    async def answer() -> AsyncGenerator[str | None]:
         for token in tokens:
             yield token
 

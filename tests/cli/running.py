@@ -18,7 +18,7 @@ ROOT = Path(__file__).parents[2]
 
 
 class Running(NamedTuple):
-    process: "Forked | subprocess.Popen[str]"
+    process: Forked | subprocess.Popen[str]
     started: dict[str, Any]
 
     @property
@@ -57,7 +57,7 @@ def _started(words: tuple[str, ...], folder: Path) -> Forked:
         return Forked(words, folder, [0, theirs, 2], open(answers))
 
 
-def _started_anew(words: tuple[str, ...], folder: Path, environment: Mapping[str, str]) -> "subprocess.Popen[str]":
+def _started_anew(words: tuple[str, ...], folder: Path, environment: Mapping[str, str]) -> subprocess.Popen[str]:
     command = [sys.executable, "-m", "ropewalk", *words]
     return subprocess.Popen(command, cwd=folder, env={**os.environ, **environment}, stdout=subprocess.PIPE, text=True)
 
@@ -81,7 +81,7 @@ def load_until_killed(
     service.process.wait()
 
 
-def ropewalk(*words: str, given: str = "") -> "subprocess.CompletedProcess[str]":
+def ropewalk(*words: str, given: str = "") -> subprocess.CompletedProcess[str]:
     """One command, run to its end. What it is given comes through a pipe, which has room for 64 KiB."""
     theirs, ours = os.pipe()
     with open(ours, "w") as pipe:

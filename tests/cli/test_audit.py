@@ -64,7 +64,7 @@ def test_a_log_that_ends_before_a_snapshot_is_damage(tmp_path: Path) -> None:
     assert told[1]["damages"] == []
 
 
-def audited_read_only(folder: Path) -> "subprocess.CompletedProcess[str]":
+def audited_read_only(folder: Path) -> subprocess.CompletedProcess[str]:
     """The folder is audited by who may not write to anything of it."""
     kept = [folder, *folder.rglob("*")]
     for path in kept:

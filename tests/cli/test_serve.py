@@ -179,7 +179,7 @@ def test_the_time_that_idle_connections_are_kept_is_an_option() -> None:
 class Collector(BaseHTTPRequestHandler):
     """Takes what an OpenTelemetry exporter sends, and keeps it by its path."""
 
-    received: "Queue[tuple[str, bytes]]" = Queue()
+    received: Queue[tuple[str, bytes]] = Queue()
 
     def do_POST(self) -> None:
         self.received.put((self.path, self.rfile.read(int(self.headers["content-length"]))))

@@ -281,7 +281,7 @@ class Watched:
 
     time_ns = time.time_ns()
 
-    async def look(self) -> "Watched":
+    async def look(self) -> Watched:
         return self
 
 

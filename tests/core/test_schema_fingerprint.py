@@ -45,7 +45,7 @@ def test_a_type_that_can_not_be_described_has_none() -> None:
 
 @dataclass
 class Comment:
-    replies: "list[Comment]"
+    replies: "list[Comment]"  # noqa: UP037
 
 
 def test_a_dataclass_may_contain_itself() -> None:
@@ -58,7 +58,7 @@ def test_the_module_of_a_function_with_arguments_is_its_own() -> None:
 
 class Row(msgspec.Struct, frozen=True):
     seats: tuple[str, ...] = ()
-    behind: "Row | None" = None
+    behind: "Row | None" = None  # noqa: UP037
 
 
 class Purse(msgspec.Struct):

@@ -82,7 +82,7 @@ async def sell(node: Node, *amounts: int, product: str = "a") -> None:
         await node.call(Sell(product, amount, LARGE))
 
 
-async def total(model: "ReadModel[int]") -> int | None:
+async def total(model: ReadModel[int]) -> int | None:
     return (await model.get("all", max_age_s=0, deadline_s=5)).value
 
 
@@ -213,7 +213,7 @@ def test_a_partition_that_has_stopped_is_no_beginning() -> None:
 
 
 @pytest.mark.parametrize("view", [TOTALS, FROM_STATE], ids=["from its events", "from the state"])
-def test_a_view_of_a_service_that_was_split_has_everything_once(view: "View[int]") -> None:
+def test_a_view_of_a_service_that_was_split_has_everything_once(view: View[int]) -> None:
     async def main() -> None:
         before, after, tables = MemoryEngine(), MemoryEngine(), MemoryTables()
         async with open_node(sales(2), before) as node, open_view(view, node, tables) as model:

@@ -174,7 +174,7 @@ def build(shape: AppShape, *, is_second: bool, is_model: bool = False) -> App:
 class _Operations:
     """A table with its indexes. Each public method is an operation."""
 
-    def __init__(self, app: App, shape: TableShape, earlier: list["_Operations"], *, keys: int, change: str) -> None:
+    def __init__(self, app: App, shape: TableShape, earlier: list[_Operations], *, keys: int, change: str) -> None:
         fields: list[Any] = [("group", int), ("id", int), ("value", int), ("tags", list[int]), ("parent", int | None)]
         # A new field alone starts no pass, so every other table gets a wider type too.
         timer = str | None if change == "field" and len(earlier) % 2 == 0 else str

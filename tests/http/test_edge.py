@@ -344,7 +344,7 @@ def references(document: object) -> list[str]:
     return [str(node["$ref"]) for node in nodes(document) if "$ref" in node]
 
 
-def nodes(document: object) -> "list[dict[str, object]]":
+def nodes(document: object) -> list[dict[str, object]]:
     if isinstance(document, list):
         return [node for each in document for node in nodes(each)]
     if isinstance(document, dict):

@@ -52,7 +52,7 @@ class Service:
         except (RopewalkError, TimeoutError, ValueError) as error:
             return error
 
-    async def begin(self, *asked: str) -> Sequence["asyncio.Task[Words | Exception]"]:
+    async def begin(self, *asked: str) -> Sequence[asyncio.Task[Words | Exception]]:
         """Have a first caller's request under way, and then others ask."""
         first = self._tasks.create_task(self.ask("a"))
         await until(lambda: self.sent, every_s=0)

@@ -22,7 +22,7 @@ class LoopDisk:
     def __init__(self, image: Path, folder: Path) -> None:
         self.image, self.folder = image, folder
 
-    def mount(self) -> "subprocess.CompletedProcess[str]":
+    def mount(self) -> subprocess.CompletedProcess[str]:
         # The journal is committed only on demand, so what is not synced is lost however long a test takes.
         command = ["mount", "-o", "loop,commit=300", str(self.image), str(self.folder)]
         return subprocess.run(command, capture_output=True, text=True, check=False)

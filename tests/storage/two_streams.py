@@ -28,7 +28,7 @@ class Silent(FaultySharedLog):
     """A stream that sometimes stops responding, though appends sent to it may still succeed."""
 
     def __init__(
-        self, log: CommonLog, random: Random, odds: Odds, *, spawn: Spawn, simulation: "FailoverSimulation"
+        self, log: CommonLog, random: Random, odds: Odds, *, spawn: Spawn, simulation: FailoverSimulation
     ) -> None:
         super().__init__(log, random, odds, spawn=spawn)
         self._simulation = simulation

@@ -44,7 +44,7 @@ class Simulation:
 
     urls: Sequence[str] = ()
 
-    def __init__(self, happens: Callable[["Simulation"], Awaitable[object]]) -> None:
+    def __init__(self, happens: Callable[[Simulation], Awaitable[object]]) -> None:
         self._happens = happens
         self.node = AsyncExitStack()
         self.shared = SharedMemory()

@@ -62,7 +62,7 @@ def connect(service: Running) -> HTTPConnection:
     return HTTPConnection(host, int(port), timeout=30)
 
 
-def post(connection: HTTPConnection, path: str, rows: Rows, *, answer: "np.dtype[np.void]") -> Rows:
+def post(connection: HTTPConnection, path: str, rows: Rows, *, answer: np.dtype[np.void]) -> Rows:
     connection.request("POST", path, rows.tobytes(), BINARY)
     response = connection.getresponse()
     body = response.read()
@@ -70,7 +70,7 @@ def post(connection: HTTPConnection, path: str, rows: Rows, *, answer: "np.dtype
     return np.frombuffer(body, answer)
 
 
-def asked(service: Running, path: str, rows: Rows, *, answer: "np.dtype[np.void]") -> Rows:
+def asked(service: Running, path: str, rows: Rows, *, answer: np.dtype[np.void]) -> Rows:
     with closing(connect(service)) as connection:
         return post(connection, path, rows, answer=answer)
 

@@ -123,7 +123,7 @@ def address(folder: Path) -> str:
     return f"host={folder} user={USER} dbname=postgres"
 
 
-def _wait_ready(folder: Path, sockets: Path, programs: Path, running: "subprocess.Popen[bytes]") -> None:
+def _wait_ready(folder: Path, sockets: Path, programs: Path, running: subprocess.Popen[bytes]) -> None:
     until = time.monotonic() + _READY_S
     while subprocess.run([programs / "pg_isready", "-q", "-h", sockets, "-U", USER], check=False).returncode != 0:
         if running.poll() is not None or time.monotonic() > until:

@@ -9,7 +9,7 @@ Checked by: tests/app/callables/test_declared_events.py
 
 from collections.abc import Mapping
 from functools import cached_property, lru_cache
-from typing import Any, Generic, Protocol, TypeVar, overload
+from typing import Any, Protocol, overload
 
 import msgspec
 from msgspec.structs import replace
@@ -36,19 +36,17 @@ from ropewalk.core.event_fields import path_below
 from ropewalk.core.json_layouts import Layout
 from ropewalk.core.machine import Event
 
-Data = TypeVar("Data")
-
 
 class Publisher(AppCode, Protocol):
     """The part of an app's `Registry` that describes its events."""
 
     @property
-    def event_kinds(self) -> Mapping[str, "EventKind[Any]"]:
+    def event_kinds(self) -> Mapping[str, EventKind[Any]]:
         """The declared kinds, by name."""
         ...
 
 
-class EventKind(Generic[Data]):
+class EventKind[Data]:
     """A kind of event, with the type of its data. Made by `app.event`."""
 
     def __init__(self, code: Publisher, kind: str, data_type: object) -> None:
@@ -59,7 +57,7 @@ class EventKind(Generic[Data]):
         return f"<EventKind {self.kind}>"
 
     @overload
-    def publish(self: "EventKind[None]", subject: str) -> None: ...
+    def publish(self: EventKind[None], subject: str) -> None: ...
     @overload
     def publish(self, subject: str, data: Data) -> None: ...
     def publish(self, subject: str, data: object = None) -> None:

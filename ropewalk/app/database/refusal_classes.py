@@ -85,7 +85,7 @@ def sealed_refusal(error: Refuse, sealed: bytes) -> Refuse:
     return shown
 
 
-def opened_refusal(json: bytes, known: "Sequence[Encoded]" = ()) -> bytes:
+def opened_refusal(json: bytes, known: Sequence[Encoded] = ()) -> bytes:
     """Return a refusal's JSON in the clear, unless this code can't decode it."""
     if (subclass := split_subclass(json)[1]) is not None and subclass.name == _SEALED:
         from ropewalk.app.database.rows.serialization.data_keys import opened_json
@@ -175,7 +175,7 @@ def _subclasses(base: type[Refuse]) -> Iterator[type[Refuse]]:
 
 
 @cache
-def _codec() -> "RowCodec":
+def _codec() -> RowCodec:
     from ropewalk.app.database.rows.codec import RowCodec
 
     return RowCodec(Any)

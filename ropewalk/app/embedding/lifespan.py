@@ -8,16 +8,14 @@ import threading
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from importlib import import_module
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from ropewalk.errors import RopewalkError
 from ropewalk.host.background_loop import BackgroundLoop
 from ropewalk.host.own_loops import claim_loop
 
-T = TypeVar("T")
 
-
-class Opening(Generic[T]):
+class Opening[T]:
     """An app that is about to run in this process. Use `async with`, `with`, or `start()`."""
 
     def __init__(self, opening: Callable[[], AbstractAsyncContextManager[T]]) -> None:

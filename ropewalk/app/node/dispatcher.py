@@ -12,7 +12,7 @@ Checked by: tests/app/state_machine/spanning_commands/test_rerouting.py, tests/a
 import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from typing import Any, ClassVar, Final, NamedTuple, Protocol, TypeVar
+from typing import Any, ClassVar, Final, NamedTuple, Protocol
 
 import msgspec
 
@@ -33,9 +33,7 @@ from ropewalk.runtime.service.handles import Answers, PartitionHandle, ReadAnswe
 from ropewalk.storage.ports.read_levels import STRONG
 lazy from ropewalk.http.authorization import check_permission
 
-T = TypeVar("T")
-
-_RUNNING: Final[set["asyncio.Task[Any]"]] = set()
+_RUNNING: Final[set[asyncio.Task[Any]]] = set()
 """Tasks that dispatches have started. One that forwards calls may serve other requests too, and outlive its own."""
 
 
@@ -186,7 +184,7 @@ async def send_ordered(node: Node, batch: OrderedBatch, *, deadline_s: float) ->
         await reroute(node, ends_s, lambda _: _send_remaining(node, batch))
 
 
-def start_task(work: Coroutine[Any, Any, Any]) -> "asyncio.Task[Any]":
+def start_task(work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
     """Start a task for a dispatch, and keep a reference until it ends."""
     task = asyncio.get_running_loop().create_task(work)
     _RUNNING.add(task)
@@ -194,7 +192,7 @@ def start_task(work: Coroutine[Any, Any, Any]) -> "asyncio.Task[Any]":
     return task
 
 
-async def reroute(node: ServiceHandle, ends_s: float, attempt: Callable[[float], Awaitable[T | None]]) -> T:
+async def reroute[T](node: ServiceHandle, ends_s: float, attempt: Callable[[float], Awaitable[T | None]]) -> T:
     """Refresh the node's map and repeat an attempt, which gets the seconds left, until it has a result.
 
     Raises NotAccepted shortly before the loop's time `ends_s`.

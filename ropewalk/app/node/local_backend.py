@@ -7,7 +7,7 @@ import asyncio
 import os
 import random
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from ropewalk.app.callables.calls.functions import Function, Options, Query, request_id_for
 from ropewalk.app.callables.calls.watchers import Subscriptions, Updates
@@ -34,7 +34,6 @@ if TYPE_CHECKING:
     from ropewalk.app.callables.calls.router_callers import Identify
     from ropewalk.runtime.node.node import Node
 
-T = TypeVar("T")
 
 _ATTEMPT_MIN_S: Final = 0.01
 _HELD_PATIENCE_S: Final = 2.0
@@ -51,10 +50,10 @@ class EmbeddedBackend:
     def __init__(
         self,
         node: ServiceHandle,
-        routes: "ASGIApp | None" = None,
+        routes: ASGIApp | None = None,
         *,
         is_guarded: bool = False,
-        identify: "Identify | None" = None,
+        identify: Identify | None = None,
         probe: Callable[[], Awaitable[bool]] | None = None,
     ) -> None:
         self._probe = probe
@@ -65,7 +64,7 @@ class EmbeddedBackend:
         self._pid = os.getpid()
         self.subscriptions = Subscriptions()
 
-    def for_companion(self, name: str) -> "EmbeddedBackend":
+    def for_companion(self, name: str) -> EmbeddedBackend:
         """Return the backend of an app that was opened together with this one. It identifies callers alike."""
         backend = EmbeddedBackend(
             self.node.companions[name], is_guarded=self.is_guarded, identify=self._identify, probe=self._probe
@@ -89,7 +88,7 @@ class EmbeddedBackend:
         request_id = NO_ID if options.key or isinstance(function, Query) else request_id_for(options)
 
         # In quotes, or each call would evaluate it.
-        def attempt(left_s: float) -> "Awaitable[tuple[bytes, VectorClock]]":
+        def attempt(left_s: float) -> Awaitable[tuple[bytes, VectorClock]]:
             if isinstance(function, QueuedFunction):
                 if type(call) is Call and function.arguments.declared.is_held and _is_in_job():
                     return _held_start(function.name)
@@ -126,7 +125,7 @@ class EmbeddedBackend:
             )
         )
 
-    async def serve_http(self, scope: "Scope", receive: "Receive", send: "Send") -> None:
+    async def serve_http(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Answer an ASGI request from any event loop."""
         if self.routes is None:
             raise no_node("was opened without its routes")
@@ -138,7 +137,7 @@ class EmbeddedBackend:
                 self._loop, self.routes(scope, lambda: _on(loop, receive()), lambda each: _on(loop, send(each)))
             )
 
-    async def caller_of(self, scope: "Scope", *, is_public: bool) -> Caller | None:
+    async def caller_of(self, scope: Scope, *, is_public: bool) -> Caller | None:
         """Return the result of `identify`, from any event loop. Raises Problem as `Guard.identify` does."""
         if self._identify is None:
             return None
@@ -182,7 +181,7 @@ async def _held_start(name: str) -> tuple[bytes, VectorClock]:
     return messages.later(reason + messages.AWAITS_DEPLOY), VectorClock()
 
 
-async def _on(loop: asyncio.AbstractEventLoop, work: Awaitable[T]) -> T:
+async def _on[T](loop: asyncio.AbstractEventLoop, work: Awaitable[T]) -> T:
     """Await `work` on another thread's event loop."""
 
     async def run() -> T:
@@ -206,7 +205,7 @@ def no_node(why: str) -> Rejected:
     return not_found(f"This path needs a node, but the app {why}.")
 
 
-async def retrying(
+async def retrying[T](
     attempt: Callable[[float], Awaitable[tuple[bytes, T]]],
     function: Function[Any, Any] | None = None,
     node: ServiceHandle | None = None,

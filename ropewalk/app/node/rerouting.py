@@ -11,7 +11,7 @@ Checked by: tests/app/state_machine/spanning_commands/test_rerouting.py
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from typing import Final, TypeVar, cast
+from typing import Final, cast
 
 from ropewalk.app.database import messages
 from ropewalk.core.machine import Resharding
@@ -24,8 +24,6 @@ from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.service.handles import PartitionHandle, ServiceHandle
 from ropewalk.runtime.service.scatter_gather import ask_each
-
-T = TypeVar("T")
 
 _TICK_S: Final = 0.005
 """Retries wake at multiples of it, so that they share a refresh and a record."""
@@ -73,7 +71,7 @@ def reader_for_retry(node: ServiceHandle, partition: PartitionHandle) -> Partiti
     return partition if rules is None or rules.is_stored(replica.partition) else replica.plain_leader
 
 
-async def under_one_map(node: Node, read: Callable[[Sequence[PartitionHandle], Partitioning], Awaitable[T]]) -> T:
+async def under_one_map[T](node: Node, read: Callable[[Sequence[PartitionHandle], Partitioning], Awaitable[T]]) -> T:
     """Repeat inspections of the active partitions until all have had the node's map throughout."""
     rerouter = Rerouter(node, asyncio.get_running_loop().time() + ONE_MAP_S)
     while True:

@@ -76,7 +76,7 @@ def held_event_findings(state: AppState) -> Iterator[Finding]:
         )
 
 
-def unknown_job_findings(code: Registry, node: "Node") -> Iterator[Finding]:
+def unknown_job_findings(code: Registry, node: Node) -> Iterator[Finding]:
     """Yield a finding for each job of a later release that has runs, also before they are due."""
     keys = {key for schema in code.stored_schemas.values() for key in schema.commands if key not in code.signatures}
     queue = node.companions.get(f"{node.name}-jobs")

@@ -23,7 +23,7 @@ from decimal import Decimal
 from enum import Enum
 from math import inf
 from string.templatelib import Template
-from typing import Any, Final, Protocol, TypeVar, cast, runtime_checkable
+from typing import Any, Final, Protocol, cast, runtime_checkable
 from uuid import UUID
 
 import msgspec
@@ -50,8 +50,6 @@ from ropewalk.app.state_machine.spanning_commands.query_view import MissingParti
 from ropewalk.errors import Damaged, NotAccepted
 from ropewalk.host.suspendable import wait_on_loop
 from ropewalk.host.watchdog import time_left_s
-
-T = TypeVar("T")
 
 _KEYS_AT_ONCE: Final = 256
 """The changed rows that are read without a pause."""
@@ -116,7 +114,7 @@ def rows_of(code: Registry, statement: str | Template, parameters: Sequence[obje
     return [row for chunk in chunks for row in chunk]
 
 
-def run_statement(
+def run_statement[T](
     code: Registry,
     statement: str,
     parameters: Sequence[object],

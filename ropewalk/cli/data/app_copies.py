@@ -10,7 +10,7 @@ from importlib.util import find_spec
 from itertools import count
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Final, TypeVar
+from typing import Final
 
 import click
 import msgspec
@@ -35,8 +35,6 @@ from ropewalk.extras import POSTGRESQL, install_command
 from ropewalk.net.urls import without_password
 from ropewalk.runtime.service.operations import BYTES
 from ropewalk.storage.transfer.backup_format import PIECE_BYTES, read_frames
-
-T = TypeVar("T")
 
 _WRITERS: Final = {"csv": write_csv, "jsonl": write_json_lines, "sqlite": write_sqlite}
 _PROGRESS_ROWS: Final = 1_000
@@ -223,7 +221,7 @@ def _on_database(
             raise click.ClickException(sentence(reason_of(error))) from error
 
 
-def _on_copy(
+def _on_copy[T](
     work: Callable[[AppCopy, Progress], T],
     name: str | None,
     *,

@@ -98,7 +98,7 @@ def link(
         raise SystemExit(1)
 
 
-def _described(status: "LinkStatus", name: str, *, lists_parts: bool) -> str:
+def _described(status: LinkStatus, name: str, *, lists_parts: bool) -> str:
     oldest = "" if status.oldest_age_s is None else f", the oldest for {status.oldest_age_s:,.1f} s"
     delivered = f"{status.delivered_at:%F %T} UTC" if status.delivered_at else ""
     lines = [

@@ -77,7 +77,7 @@ class _Source(NamedTuple):
     """A verified backup, or one moment of an archive's `timeline`."""
 
     head: Head
-    frames: Callable[[], AsyncGenerator[Frame, None]]
+    frames: Callable[[], AsyncGenerator[Frame]]
     timeline: int | None = None
     complete_ns: int | None = None
     """The `Recovery.complete_ns` of an archive's moment."""
@@ -89,7 +89,7 @@ class _Source(NamedTuple):
         """The number of records, snapshots and blobs."""
         return sum(at.reached.position - at.base + 1 for at in self.head.partitions.values()) + self.head.blobs
 
-    async def counted_frames(self, on_records: Callable[[int], None]) -> AsyncGenerator[Frame, None]:
+    async def counted_frames(self, on_records: Callable[[int], None]) -> AsyncGenerator[Frame]:
         async with aclosing(self.frames()) as frames:
             async for frame in frames:
                 yield frame

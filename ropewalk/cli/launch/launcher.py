@@ -90,7 +90,7 @@ class Launcher:
 
 @asynccontextmanager
 async def launch(
-    folder: Path, stopped: asyncio.Event, *, as_json: bool, access: "AccessFolder | None" = None
+    folder: Path, stopped: asyncio.Event, *, as_json: bool, access: AccessFolder | None = None
 ) -> AsyncIterator[Launcher]:
     """Yield a launcher whose processes run until `stopped` is set, and then shut down gracefully.
 
@@ -127,7 +127,7 @@ def node_name(number: int) -> str:
     return f"node-{number}"
 
 
-def node_engine(servers: "LocalServers", number: int, folder: Path) -> str:
+def node_engine(servers: LocalServers, number: int, folder: Path) -> str:
     """Return the engine URL of a node that keeps its snapshots in `folder`. It lists the node's own server first.
 
     If there are more nodes than servers, they use the servers in turn.

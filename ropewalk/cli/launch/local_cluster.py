@@ -12,7 +12,7 @@ import signal
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import httpx
 
@@ -21,8 +21,6 @@ from ropewalk.core.placement import REPLICAS
 from ropewalk.errors import NotAccepted
 from ropewalk.host.tasks import background_tasks
 from ropewalk.http.clients.httpx_clients import async_http_client
-
-T = TypeVar("T")
 
 _ANSWER_S: Final = 10.0
 _LOOK_S: Final = 0.3
@@ -128,7 +126,7 @@ class LocalCluster:
                 self.pids[told["name"]] = told["pid"]
 
 
-async def soon(find: Callable[[], Awaitable[T | None]]) -> T:
+async def soon[T](find: Callable[[], Awaitable[T | None]]) -> T:
     """Poll `find` and return its first result other than None. Raises NotAccepted after two minutes."""
     try:
         async with asyncio.timeout(_BACK_S):

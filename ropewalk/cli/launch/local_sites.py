@@ -14,7 +14,7 @@ from contextlib import AsyncExitStack, suppress
 from itertools import permutations
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 import click
 import httpx
@@ -32,8 +32,6 @@ from ropewalk.replication.sites.service import SECRET, at_site
 from ropewalk.runtime.service.service import Service
 from ropewalk.storage.urls import is_shared
 
-F = TypeVar("F", bound=Callable[..., object])
-
 _SITES_MAX: Final = 9
 _REPLACED: Final = frozenset({"sites", "site", "peers", "engine", "port", "as_json"})
 _LINK_S: Final = 30.0
@@ -41,7 +39,7 @@ _LINK_S: Final = 30.0
 _POLL_S: Final = 0.05
 
 
-def sited(command: F) -> F:
+def sited[F: Callable[..., object]](command: F) -> F:
     """Add `--site`, `--peer` and `--sites` to a serving command, which receives `site` and `peers`."""
 
     @functools.wraps(command)

@@ -17,7 +17,7 @@ import os
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 
 import click
 import httpx
@@ -41,7 +41,6 @@ from ropewalk.storage.ports.cache_budget import resolve_cache_mb
 if TYPE_CHECKING:
     from ropewalk.storage.nats.local_servers import LocalServers
 
-F = TypeVar("F", bound=Callable[..., object])
 
 FOLDER: Final = "ropewalk-cluster"
 
@@ -59,7 +58,7 @@ class _Ports(msgspec.Struct):
     nodes: list[int]
 
 
-def clustered(command: F) -> F:
+def clustered[F: Callable[..., object]](command: F) -> F:
     """Add `--nodes` to a serving command, which then runs one copy of itself per node on a NATS cluster."""
 
     @functools.wraps(command)
@@ -191,7 +190,7 @@ async def engine_in(folder: Path, count: int) -> AsyncIterator[str]:
 
 
 @asynccontextmanager
-async def _running_servers(folder: Path, count: int, port: int) -> "AsyncIterator[tuple[LocalServers, _Ports]]":
+async def _running_servers(folder: Path, count: int, port: int) -> AsyncIterator[tuple[LocalServers, _Ports]]:
     # Imported here: its client is an extra.
     from ropewalk.storage.local.files import FolderLock
     from ropewalk.storage.nats.local_servers import LocalServers, Ports

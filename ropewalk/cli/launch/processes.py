@@ -88,7 +88,7 @@ def without_proxies() -> Iterator[None]:
 @asynccontextmanager
 async def start_process(
     folder: Path, name: str, *words: str, port: int = 0, environment: Mapping[str, str] = _AS_HERE
-) -> AsyncIterator[tuple[str, "asyncio.subprocess.Process"]]:
+) -> AsyncIterator[tuple[str, asyncio.subprocess.Process]]:
     """Run `ropewalk WORDS` during the block, logging to `folder`, and yield its URL and process."""
     async with start_process_with_info(folder, name, *words, port=port, environment=environment) as (told, process):
         yield told["url"], process
@@ -97,7 +97,7 @@ async def start_process(
 @asynccontextmanager
 async def start_process_with_info(
     folder: Path, name: str, *words: str, port: int = 0, environment: Mapping[str, str] = _AS_HERE
-) -> AsyncIterator[tuple[dict[str, Any], "asyncio.subprocess.Process"]]:
+) -> AsyncIterator[tuple[dict[str, Any], asyncio.subprocess.Process]]:
     """Run a command as `start_process` does, but yield its whole startup message instead of its URL."""
     words, log = (*words, "--port", str(port)), folder / f"{name}.log"
     async with run_once(name, words, log, environment=environment, abort_s=_BROKEN_OFF_S) as started:

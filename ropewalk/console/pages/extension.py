@@ -24,8 +24,8 @@ class OverviewPart(NamedTuple):
 
     service: str
     data: object
-    sections: "Sequence[Section]"
-    changes: "Sequence[Change]"
+    sections: Sequence[Section]
+    changes: Sequence[Change]
 
 
 class ConsoleExtension(NamedTuple):
@@ -39,12 +39,12 @@ class ConsoleExtension(NamedTuple):
     - `search` yields each match for an id or a key. Only operators get them.
     """
 
-    start: "Callable[[Desk], Sequence[Callable[[], Awaitable[None]]]]"
-    pages: "Mapping[str, Page]"
-    forms: "Mapping[str, Callable[[Desk, Asked, Mapping[str, str]], Awaitable[str | Shown | Response]]]"
-    overview: "Callable[[Desk, Asked], Awaitable[Sequence[OverviewPart]]]"
-    service_page: "Callable[[Desk, Asked, Shown], Awaitable[Shown]]"
-    search: "Callable[[Desk, str], AsyncIterator[Found]]"
+    start: Callable[[Desk], Sequence[Callable[[], Awaitable[None]]]]
+    pages: Mapping[str, Page]
+    forms: Mapping[str, Callable[[Desk, Asked, Mapping[str, str]], Awaitable[str | Shown | Response]]]
+    overview: Callable[[Desk, Asked], Awaitable[Sequence[OverviewPart]]]
+    service_page: Callable[[Desk, Asked, Shown], Awaitable[Shown]]
+    search: Callable[[Desk, str], AsyncIterator[Found]]
 
 
 CONSOLE_EXTENSION: Final = ExtensionKey[Callable[[], ConsoleExtension] | None](
@@ -53,7 +53,7 @@ CONSOLE_EXTENSION: Final = ExtensionKey[Callable[[], ConsoleExtension] | None](
 """A function that returns a service's extension, so that a process without a console imports no pages."""
 
 
-def extensions_of(desk: "Desk") -> list[ConsoleExtension]:
+def extensions_of(desk: Desk) -> list[ConsoleExtension]:
     """Return the distinct extensions of a console's services."""
     loaders = dict.fromkeys(CONSOLE_EXTENSION.of(node.service) for node in desk.sources.services.values())
     return [load() for load in loaders if load is not None]

@@ -109,7 +109,7 @@ class QueueSettings(msgspec.Struct, frozen=True, omit_defaults=True):
     total_rate: _Count = 0
     total_rate_period_ns: _Period = 0
 
-    def for_outages(self) -> "QueueSettings":
+    def for_outages(self) -> QueueSettings:
         """Return the settings with an app's default retries, which last for hours."""
         return msgspec.structs.replace(self, tries=_OUTAGE_TRIES, pause_max_ns=_OUTAGE_PAUSE_NS)
 
@@ -128,7 +128,7 @@ class QueueSettings(msgspec.Struct, frozen=True, omit_defaults=True):
         """True if one log must order the starts of the queue's jobs."""
         return bool(self.at_once or self.rate or self.total_at_once or self.total_rate)
 
-    def keeps_limits_of(self, other: "QueueSettings") -> bool:
+    def keeps_limits_of(self, other: QueueSettings) -> bool:
         """Return True if these settings allow no start that the other ones forbid."""
         return (
             _is_as_strict((self.at_once, 0), (other.at_once, 0))
@@ -139,11 +139,11 @@ class QueueSettings(msgspec.Struct, frozen=True, omit_defaults=True):
             )
         )
 
-    def as_of_version_7(self) -> "QueueSettings":
+    def as_of_version_7(self) -> QueueSettings:
         """Return the settings without the fields that machines before version 8 don't read."""
         return msgspec.structs.replace(self, total_at_once=0, total_rate=0, total_rate_period_ns=0)
 
-    def as_of_version_5(self) -> "QueueSettings":
+    def as_of_version_5(self) -> QueueSettings:
         """Return the settings without the fields that machines before version 6 don't read."""
         return msgspec.structs.replace(self, after_archive=False)
 
@@ -183,7 +183,7 @@ class Issued(msgspec.Struct, frozen=True, array_like=True, gc=False):
     stream: str = ""
     time_ns: int = 0
 
-    def was_overtaken_by(self, arrived: "Issued") -> bool:
+    def was_overtaken_by(self, arrived: Issued) -> bool:
         """Return True if this message was issued before one that has arrived first."""
         return self.stream != arrived.stream and self.time_ns < arrived.time_ns
 
@@ -237,21 +237,21 @@ class Enqueue(msgspec.Struct, frozen=True, tag="job_enqueue", omit_defaults=True
     """How an app has written the arguments. It doesn't count when they are compared."""
     options: JobOptions = NO_OPTIONS
 
-    def with_options(self, **changes: object) -> "Enqueue":
+    def with_options(self, **changes: object) -> Enqueue:
         """Return the command with other `options`."""
         return msgspec.structs.replace(self, options=msgspec.structs.replace(self.options, **changes))
 
-    def with_brief_retries(self) -> "Enqueue":
+    def with_brief_retries(self) -> Enqueue:
         """Return the command for a job that a schedule waits for, and which must not try for hours by default."""
         if self.settings and self.settings.outlasts_outages:
             return self.with_options(tries=limits.TRIES_DEFAULT)
         return self
 
-    def as_of_version_8(self) -> "Enqueue":
+    def as_of_version_8(self) -> Enqueue:
         """Return the command without the field that machines before version 9 don't read."""
         return self.with_options(receipts=b"") if self.options.receipts else self
 
-    def as_of_version_7(self) -> "Enqueue":
+    def as_of_version_7(self) -> Enqueue:
         """Return the command without the fields that machines before version 8 don't read."""
         return msgspec.structs.replace(self, settings=self.settings.as_of_version_7()) if self.settings else self
 
@@ -260,11 +260,11 @@ class Enqueue(msgspec.Struct, frozen=True, tag="job_enqueue", omit_defaults=True
         """True if machines before version 8 can't read this command."""
         return max(len(self.arguments), len(self.options.context)) > limits.JOB_DATA_BYTES_MAX
 
-    def as_of_version_6(self) -> "Enqueue":
+    def as_of_version_6(self) -> Enqueue:
         """Return the command without the field that machines before version 7 don't read."""
         return self.with_options(tries=0) if self.options.tries else self
 
-    def as_of_version_5(self) -> "Enqueue":
+    def as_of_version_5(self) -> Enqueue:
         """Return the command without the fields that machines before version 6 don't read."""
         settings = self.settings and self.settings.as_of_version_5()
         return msgspec.structs.replace(self, settings=settings, options=NO_OPTIONS)

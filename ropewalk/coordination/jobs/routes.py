@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from datetime import datetime
 from functools import partial
 from http import HTTPStatus
-from typing import Annotated, Any, Final, Literal, TypeVar, cast
+from typing import Annotated, Any, Final, Literal, cast
 from zoneinfo import ZoneInfo
 
 import msgspec
@@ -41,7 +41,6 @@ from ropewalk.runtime.service.operations import DEADLINE_PARAMETER, KEY_PARAMETE
 CHANGED_MAX: Final = 200
 """Maximum number of jobs that one request retries or cancels. So many of the longest ids fit one command."""
 
-_Job = TypeVar("_Job", bound=JobSummary)
 _Name = Annotated[str, msgspec.Meta(min_length=1, max_length=limits.QUEUE_NAME_CHARS_MAX)]
 _Id = Annotated[str, msgspec.Meta(min_length=1, max_length=limits.JOB_ID_CHARS_MAX)]
 _Cursor = Annotated[str, msgspec.Meta(pattern=r"^[0-9]{0,18}$")]
@@ -199,7 +198,7 @@ async def _show(node: Node, asked: JobChoice, terms: CallOptions) -> JobDetails:
     return replace(_without_per(details), arguments=arguments, result=result)
 
 
-def _without_per(job: _Job) -> _Job:
+def _without_per[Job: JobSummary](job: Job) -> Job:
     """Mask a job's `per`, which is the value of an argument that may be private."""
     return replace(job, per=HIDDEN) if job.per else job
 

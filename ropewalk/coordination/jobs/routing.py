@@ -12,7 +12,7 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from random import Random
-from typing import Any, Final, NamedTuple, TypeVar, cast
+from typing import Any, Final, NamedTuple, cast
 from weakref import WeakKeyDictionary
 
 import msgspec
@@ -30,8 +30,6 @@ from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority
 from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.service.handles import PartitionHandle, ServiceHandle
 from ropewalk.storage.ports.read_levels import ANY_STALENESS, STRONG, ReadLevel
-
-T = TypeVar("T")
 
 Ask = Callable[[int, messages.Query], Awaitable[bytes]]
 """A function that runs a query on the partition with a number."""
@@ -359,7 +357,7 @@ def merged_queues(views: Sequence[messages.QueueView], shards: Sequence[int]) ->
     return [view for _, view in sorted(queues.items())]
 
 
-async def _each(numbers: Iterable[int], call: Callable[[int], Coroutine[Any, Any, T]]) -> dict[int, T]:
+async def _each[T](numbers: Iterable[int], call: Callable[[int], Coroutine[Any, Any, T]]) -> dict[int, T]:
     async with open_tasks() as tasks:
         calls = {number: tasks.create_task(call(number)) for number in numbers}
     return {number: task.result() for number, task in calls.items()}

@@ -61,7 +61,7 @@ class StandingReply(msgspec.Struct, frozen=True):
 class _Submitted(NamedTuple):
     """A standing poll that has joined a record, at the event loop's time `at_s`."""
 
-    answers: "asyncio.Future[Answers]"
+    answers: asyncio.Future[Answers]
     at_s: float
 
 
@@ -69,7 +69,7 @@ class _Waiter(NamedTuple):
     """A standing poll, and the future that ends its wait."""
 
     poll: Poll
-    submitted: "asyncio.Future[_Submitted | None]"
+    submitted: asyncio.Future[_Submitted | None]
 
     def withdraw(self) -> None:
         """End the wait without a record, unless it has ended."""

@@ -181,7 +181,7 @@ class Queue(msgspec.Struct, dict=True):
     """See `Sharding.gathers`. It is not stored: a 16th field would lengthen the map's header, also in a replay."""
 
     @classmethod
-    def named(cls, name: str) -> "Queue":
+    def named(cls, name: str) -> Queue:
         """Return an empty queue."""
         key = checksum(name.encode())
         return cls(name, Fifo(TURNS + key), Fifo(ARRIVALS + key))

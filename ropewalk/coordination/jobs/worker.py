@@ -179,9 +179,9 @@ async def running_jobs(
     name: str = "",
     lock: str = "",
     shard: int = 0,
-    main: "Worker | None" = None,
+    main: Worker | None = None,
     awaits_limits: bool = False,
-) -> AsyncIterator["Worker"]:
+) -> AsyncIterator[Worker]:
     """Run jobs of these kinds while the block runs. `at` is a node, or the URLs of a service's nodes.
 
     When the block ends, running jobs get `grace_s` seconds to finish, and are then handed back.
@@ -300,7 +300,7 @@ class Worker:
         return bool(self._running or self._results)
 
     @contextmanager
-    def sharing_slots_of(self, main: "Worker") -> Iterator[None]:
+    def sharing_slots_of(self, main: Worker) -> Iterator[None]:
         """Count this worker's jobs and those of another against one concurrency, during the block."""
         self._peers, self._concurrency = main._peers, main._concurrency
         self._peers.append(self)

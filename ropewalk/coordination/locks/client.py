@@ -33,7 +33,7 @@ _Holding = AbstractAsyncContextManager[int]
 
 
 @asynccontextmanager
-async def connected(at: Reachable) -> AsyncIterator["Coordination"]:
+async def connected(at: Reachable) -> AsyncIterator[Coordination]:
     """Yield a client of the coordination service in this process, or at one or more URLs."""
     async with connect(at, start_with="ropewalk up coordination") as door:
         yield Coordination(door)
@@ -137,7 +137,7 @@ class Coordination:
         """Yield the holders and waiters of each claimed name under a prefix, in name order."""
         return paged(self._door, routes.LIST_CLAIMS, messages.ListClaims(prefix, kind))
 
-    def watch(self, name: str, kind: messages.Watched = "config") -> AsyncGenerator[Change, None]:
+    def watch(self, name: str, kind: messages.Watched = "config") -> AsyncGenerator[Change]:
         """Yield the current state, and then each change, of one name or of all under a prefix that ends in `/`.
 
         Once started, it waits out an outage of a remote service. If the reader falls so far behind that the service

@@ -34,8 +34,6 @@ from ropewalk.http.problems import Problem
 
 A = TypeVar("A")
 B = TypeVar("B", bound=msgspec.Struct)
-L = TypeVar("L", bound=messages.List)
-N = TypeVar("N", messages.Key, messages.NamedClaims, messages.NamedCounter)
 
 
 _AGAIN_S: Final = 1.0
@@ -50,7 +48,7 @@ _ENDINGS: Final[dict[messages.Watched, str]] = {
 """Maps each watched kind to the change that reports a removal. A removed counter is reported as 0."""
 
 
-async def watch(door: EndpointCaller, name: str, kind: messages.Watched) -> AsyncGenerator[Change, None]:
+async def watch(door: EndpointCaller, name: str, kind: messages.Watched) -> AsyncGenerator[Change]:
     """Yield the current state, and then each change, of one name or of all under a prefix that ends in `/`."""
     known, begun = Known(kind), _Patient(door, name)
     asked: EndpointCaller = door
@@ -65,7 +63,9 @@ async def watch(door: EndpointCaller, name: str, kind: messages.Watched) -> Asyn
                 yield change
 
 
-async def paged(door: EndpointCaller, offer: Endpoint[L, list[N]], listing: L) -> AsyncIterator[N]:
+async def paged[L: messages.List, N: (messages.Key, messages.NamedClaims, messages.NamedCounter)](
+    door: EndpointCaller, offer: Endpoint[L, list[N]], listing: L
+) -> AsyncIterator[N]:
     """Yield every item of a paginated list."""
     listing = replace(listing, limit=PAGE_MAX)
     while page := await door.ask(offer, listing):

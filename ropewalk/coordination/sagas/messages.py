@@ -158,7 +158,7 @@ class ListTaskNames(msgspec.Struct, frozen=True, tag=True, gc=False):
 class GetTasks(msgspec.Struct, frozen=True, tag=True, gc=False):
     """A query for the named tasks. It returns only those that wait for an answer and whose definition is here."""
 
-    names: "Sequence[TaskName]"
+    names: Sequence[TaskName]
 
 
 class TaskName(msgspec.Struct, frozen=True, gc=False):

@@ -12,7 +12,7 @@ Checked by: tests/coordination/sagas/test_task_batches.py
 """
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Annotated, Final, TypeVar, cast
+from typing import Annotated, Final, cast
 
 import msgspec
 
@@ -57,10 +57,6 @@ class TaskAnswers(msgspec.Struct, frozen=True):
     items: Sequence[TaskAnswer]
 
 
-Item = TypeVar("Item", TaskName, TaskAnswer)
-Result = TypeVar("Result")
-
-
 async def _find_all(node: ServiceHandle, given: TaskNames, terms: CallOptions) -> list[list[TaskView] | None]:
     """Return for each name a list with its task, an empty list if it is settled, or None if that is unknown."""
 
@@ -93,7 +89,7 @@ def _sagas_of(node: ServiceHandle) -> ServiceHandle:
     return companion_of(node, SUFFIX, made_by="with_sagas")
 
 
-async def _at_partitions(
+async def _at_partitions[Item: (TaskName, TaskAnswer), Result](
     sagas: ServiceHandle,
     items: Sequence[Item],
     call: Callable[[PartitionHandle, Sequence[Item], float], Awaitable[Sequence[Result]]],

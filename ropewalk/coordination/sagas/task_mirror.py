@@ -14,7 +14,7 @@ Checked by: tests/coordination/sagas/test_task_jobs.py, test_tasks.py
 import asyncio
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
-from typing import Final, TypeVar
+from typing import Final
 from weakref import WeakKeyDictionary
 
 import msgspec
@@ -34,8 +34,6 @@ from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.service.extensions import ExtensionKey
 from ropewalk.runtime.service.handles import FeedPage, PartitionHandle, Queries, ServiceHandle
 from ropewalk.storage.ports.read_levels import ANY_STALENESS
-
-T = TypeVar("T")
 
 TASK_LIMITS: Final = ExtensionKey[Mapping[str, TaskLimits]]("ropewalk.task_limits", default={})
 """The limits of a service's tasks, by kind."""
@@ -214,7 +212,7 @@ async def _queued(node: Node) -> list[TaskName]:
     return names
 
 
-def chunks(items: Sequence[T]) -> Iterator[list[T]]:
+def chunks[T](items: Sequence[T]) -> Iterator[list[T]]:
     """Yield tasks or ids in lists that fit one command."""
     for start in range(0, len(items), _CHUNK):
         yield [*items[start : start + _CHUNK]]

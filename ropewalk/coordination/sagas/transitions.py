@@ -24,7 +24,7 @@ Checked by: tests/coordination/sagas/test_machine.py, test_machine_exhaustive.py
 """
 
 from collections.abc import Callable
-from typing import Final, NamedTuple, TypeVar, cast
+from typing import Final, NamedTuple, cast
 
 import msgspec
 
@@ -44,8 +44,6 @@ from ropewalk.core.codec import encode_value, read_back
 from ropewalk.core.companions import Call, Neighbours, plain, refusal, send, words_of
 from ropewalk.core.effects import At, Effect, Publish
 from ropewalk.errors import Damaged, described, invariant
-
-T = TypeVar("T")
 
 _S: Final = 10**9
 _DO, _UNDO = "do", "undo"
@@ -72,12 +70,12 @@ class Tag(NamedTuple):
         return f"{self.kind}/{self.step}/{self.tries}/{self.id}"
 
     @staticmethod
-    def of(id_: str, index: int, step: StepRun) -> "Tag":
+    def of(id_: str, index: int, step: StepRun) -> Tag:
         """Return the tag of a step's current attempt."""
         return Tag(_UNDO if step.state is StepState.UNDOING else _DO, index, step.tries, id_)
 
     @staticmethod
-    def parse(text: str) -> "Tag":
+    def parse(text: str) -> Tag:
         """Parse a tag from its string form."""
         kind, step, tries, id_ = text.split("/", 3)
         return Tag(kind, int(step), int(tries), id_)
@@ -357,7 +355,7 @@ def stuck_without(run: Run) -> str:
     return f"there is no definition of {run.saga!r} with version {run.version} and these steps"
 
 
-def called(name: str, step: str, function: Callable[[], T]) -> T:
+def called[T](name: str, step: str, function: Callable[[], T]) -> T:
     """Call a definition's function. Wrap any exception in StepRaises, so that it affects only its saga."""
     try:
         return function()

@@ -15,7 +15,7 @@ Checked by: tests/coordination/transactions/test_machine.py, test_machine_exhaus
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from heapq import nsmallest
-from typing import Final, Generic
+from typing import Final
 
 import msgspec
 
@@ -37,6 +37,7 @@ from ropewalk.coordination.transactions.messages import (
     Forget,
     GetTransaction,
     HeldPart,
+    Identified,
     ListTransactions,
     Part,
     PartsOf,
@@ -82,7 +83,7 @@ _NO_COMMIT: Final = Commit((), 0, (), decision=Decision.ABORTED)
 _DECISION = "decision"
 
 
-class Rules(msgspec.Struct, Generic[C], frozen=True):
+class Rules[C: Identified](msgspec.Struct, frozen=True):
     """A service's transaction settings: how commands split into parts, their services, and the vote timeout.
 
     A part that names no service belongs to `home`.

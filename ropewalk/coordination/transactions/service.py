@@ -11,7 +11,7 @@ Checked by: tests/coordination/transactions/test_service.py, tests/coordination/
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial, reduce
 from operator import or_
-from typing import Final, TypeVar, Union, cast
+from typing import Final, Union, cast
 
 import msgspec
 
@@ -52,12 +52,10 @@ from ropewalk.runtime.service.retained_data import INVENTORY, expiring_values
 from ropewalk.runtime.service.service import Service
 from ropewalk.storage.indexes.event_history import UNTIL_READ
 
-T = TypeVar("T", bound=Identified)
-
 _S: Final = 10**9
 
 
-def with_transactions(
+def with_transactions[T: Identified](
     service: Service,
     *,
     commands: object,

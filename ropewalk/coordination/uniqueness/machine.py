@@ -12,7 +12,7 @@ Checked by: tests/coordination/uniqueness/test_service.py
 """
 
 from collections.abc import Mapping, Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
@@ -46,7 +46,7 @@ class Owned(msgspec.Struct, frozen=True):
     is_used: bool = False
 
 
-Command: TypeAlias = Claim | Settle
+Command = Claim | Settle
 
 
 def apply(values: Mapping[str, Owned], entry: Entry[Command]) -> Applied[Owned]:

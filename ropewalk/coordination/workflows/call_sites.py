@@ -49,7 +49,7 @@ class CallSite(NamedTuple):
     calls: tuple[bytes, ...]
 
     @classmethod
-    def decoded(cls, stored: bytes) -> "CallSite":
+    def decoded(cls, stored: bytes) -> CallSite:
         """Return the call site in a journal entry."""
         calls = tuple(stored[at : at + _TEXT_BYTES] for at in range(2, len(stored), _TEXT_BYTES))
         return cls(stored[0], Nesting(stored[1]), calls)
@@ -63,12 +63,12 @@ class CallSite(NamedTuple):
         """The checksum of this call's own text."""
         return self.calls[self.place]
 
-    def is_same_call(self, earlier: "CallSite") -> bool:
+    def is_same_call(self, earlier: CallSite) -> bool:
         """Return True if this is an earlier release's call, perhaps edited: no call was added, removed or moved."""
         has_same_place = (self.place, len(self.calls)) == (earlier.place, len(earlier.calls))
         return has_same_place and not self.is_other_call(earlier)
 
-    def is_other_call(self, earlier: "CallSite") -> bool:
+    def is_other_call(self, earlier: CallSite) -> bool:
         """Return True if an earlier release's call is still there, elsewhere, or if that release had this one too."""
         is_still_there = self.calls.count(earlier.text) >= earlier.calls.count(earlier.text)
         was_there = self.calls.count(self.text) <= earlier.calls.count(self.text)

@@ -133,7 +133,7 @@ class WorkflowEventLoop:
         task.add_done_callback(self._tasks.discard)
         return task
 
-    def create_future(self) -> "asyncio.Future[Any]":
+    def create_future(self) -> asyncio.Future[Any]:
         """Return a future bound to this loop."""
         return asyncio.Future(loop=self._loop)
 

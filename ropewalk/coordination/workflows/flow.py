@@ -19,7 +19,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextvars import ContextVar
 from datetime import timedelta
 from functools import lru_cache
-from typing import Any, Final, Generic, NoReturn, Protocol, TypeVar, overload
+from typing import Any, Final, NoReturn, Protocol, TypeVar, overload
 from uuid import UUID
 
 import msgspec
@@ -82,7 +82,7 @@ class DirectForm(msgspec.Struct, frozen=True):
     repeat: Callable[[], Enqueue]
 
 
-class Call(msgspec.Struct, Generic[R_co], frozen=True):
+class Call[R_co](msgspec.Struct, frozen=True):
     """A step that is not a plain function: a job, a child run, or a function that returns its result as JSON.
 
     `arguments` are only hashed, to notice changed code. `decode` turns the JSON of the result into the step's value.

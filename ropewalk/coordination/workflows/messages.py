@@ -154,7 +154,7 @@ class Answer(msgspec.Struct, frozen=True, tag="workflow_answer", gc=False):
     missed_waits: list[str] | msgspec.UnsetType = msgspec.UNSET
     callers_id: str | msgspec.UnsetType = msgspec.UNSET
 
-    def addressed_to(self, id_: str) -> "Answer":
+    def addressed_to(self, id_: str) -> Answer:
         """Return the answer for the run that its id or key has named."""
         return Answer(id_, self.name, self.value, self.who, types=self.types, stamp=self.stamp)
 

@@ -496,7 +496,7 @@ class Replay:
                 self.changes.unnoted[ask.name] = b"" if is_secret else ask.fingerprint
         self.changes.reworded.clear()
 
-    def _second_replay(self) -> "Replay | None":
+    def _second_replay(self) -> Replay | None:
         """Return another replay of the entries so far, or None if those are no longer kept."""
         if self._unchecked is None:
             return None
@@ -855,7 +855,7 @@ class Replay:
             # Branches that nobody waits for begin nothing more.
             self.close()
 
-    def _conclude(self, main: "asyncio.Task[Any]") -> None:
+    def _conclude(self, main: asyncio.Task[Any]) -> None:
         if main.cancelled():
             self._fail("The function has cancelled itself.")
             return
@@ -950,7 +950,7 @@ def text_of(error: BaseException) -> str:
 
 
 @lru_cache(4_096)
-def reader_of(function: Function) -> "msgspec.msgpack.Decoder[Any]":
+def reader_of(function: Function) -> msgspec.msgpack.Decoder[Any]:
     """Return a decoder for a step's annotated return type. Raises Rejected if the type is unsupported."""
     kind = _hints(function).get("return", Any)
     try:

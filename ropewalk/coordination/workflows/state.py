@@ -152,7 +152,7 @@ class DiscardMark(msgspec.Struct, frozen=True):
     times: int
 
     @classmethod
-    def from_digest(cls, digest: bytes) -> "DiscardMark":
+    def from_digest(cls, digest: bytes) -> DiscardMark:
         """Decode the `digest` of a discarded entry."""
         return cls(int.from_bytes(digest))
 
@@ -513,7 +513,7 @@ class AttemptDetails(msgspec.Struct, frozen=True, omit_defaults=True):
         return b"" if self.pause_ms is None else JSON + msgspec.json.encode(self)
 
     @classmethod
-    def of(cls, failure: Entry) -> "AttemptDetails":
+    def of(cls, failure: Entry) -> AttemptDetails:
         """Return the details in a failed attempt's entry, which may have another value."""
         has_details = failure.value.startswith((JSON + b'{"pause_ms":', JSON + b'{"receipts":'))
         return msgspec.json.decode(as_json(failure.value), type=cls) if has_details else cls()

@@ -52,7 +52,7 @@ class StepRequest:
     )
 
     def __init__(
-        self, name: str, what: Do | Wait, args: tuple[Any, ...], digest: bytes, future: "asyncio.Future[Any]"
+        self, name: str, what: Do | Wait, args: tuple[Any, ...], digest: bytes, future: asyncio.Future[Any]
     ) -> None:
         self.name = name
         self.what = what

@@ -50,7 +50,7 @@ EncodedEffect = Timer | Message | Event | EncodedTombstone | None
 class EffectEncoder:
     """The encoder of one partition's effects. `known` decodes the commands that its service can apply."""
 
-    def __init__(self, name: str, place: PartitionId, known: "msgspec.msgpack.Decoder[Any]") -> None:
+    def __init__(self, name: str, place: PartitionId, known: msgspec.msgpack.Decoder[Any]) -> None:
         self.rules = 0
         """The version of `KERNEL_RULES` that the current batch follows."""
         self._name = name

@@ -56,7 +56,7 @@ def keys_after(state: Mapping[str, object], after: str, *, limit: int) -> Sequen
     return sorted([key for key in state if key > after])[:limit]
 
 
-def items_with_prefix(state: Mapping[str, V], prefix: str, *, after: str = "") -> Iterator[tuple[str, V]]:
+def items_with_prefix[V](state: Mapping[str, V], prefix: str, *, after: str = "") -> Iterator[tuple[str, V]]:
     """Yield the keys with a prefix that sort after `after`, with their values. On disk it is a range scan."""
     if isinstance(state, InTable) and isinstance(state._table, StoredTable):
         start = max(_encoded(prefix), _encoded(after) + b"\0")
@@ -66,7 +66,7 @@ def items_with_prefix(state: Mapping[str, V], prefix: str, *, after: str = "") -
     return ((key, state[key]) for key in sorted([key for key in state if key.startswith(prefix) and key > after]))
 
 
-def pinned(state: Mapping[str, V], prefix: str) -> Mapping[str, V]:
+def pinned[V](state: Mapping[str, V], prefix: str) -> Mapping[str, V]:
     """Return a mapping with at least the keys that have a prefix, in no particular order.
 
     A `cached` state keeps those values in memory from then on, so looking up even an absent key reads no file.
@@ -74,7 +74,7 @@ def pinned(state: Mapping[str, V], prefix: str) -> Mapping[str, V]:
     return state.pinned(prefix) if isinstance(state, CachedTable) else state
 
 
-def keys_in(
+def keys_in[V](
     state: Mapping[str, V], group: str, *, of: Callable[[V], str | None], after: str, limit: int
 ) -> Sequence[str]:
     """Return the first `limit` keys after `after`, in order, whose value is in `group` according to `of`.
@@ -305,7 +305,7 @@ class InTable(Mapping[str, V]):
 
     tombstones: TombstoneStore | None = None
 
-    def __init__(self, table: MutableMapping[str, bytes], values: "msgspec.msgpack.Decoder[V]") -> None:
+    def __init__(self, table: MutableMapping[str, bytes], values: msgspec.msgpack.Decoder[V]) -> None:
         self._table = table
         self._values = values
         self._keys_after = table.keys_after if isinstance(table, Ordered) else None
@@ -344,7 +344,7 @@ class CachedTable(InTable[V]):
 
     generation_keys = _RECENT_KEYS_MAX
 
-    def __init__(self, table: StoredTable, values: "msgspec.msgpack.Decoder[V]") -> None:
+    def __init__(self, table: StoredTable, values: msgspec.msgpack.Decoder[V]) -> None:
         super().__init__(table, values)
         self._stored = table
         self._recent: dict[str, V | None] = {}

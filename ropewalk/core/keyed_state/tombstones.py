@@ -14,7 +14,7 @@ Checked by: tests/core/test_tombstones.py, tests/coordination/test_id_retention.
 
 from collections.abc import Callable, Iterator, Mapping
 from itertools import chain
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -22,8 +22,6 @@ from ropewalk.core.chunked_encoder import elements
 from ropewalk.core.codec import checksum, encode_value
 from ropewalk.core.lsm.ordered_store import OrderedStore
 from ropewalk.core.machine import Saved
-
-T = TypeVar("T")
 
 _TIME_BYTES: Final = 9
 
@@ -130,7 +128,7 @@ class TombstoneStore:
         return chain([encode_value(self._clock)], rows)
 
 
-def tombstone_of(state: Mapping[str, object], key: str, kind: type[T]) -> T | None:
+def tombstone_of[T](state: Mapping[str, object], key: str, kind: type[T]) -> T | None:
     """Return the value of a key's unexpired tombstone, or None."""
     tombstones: TombstoneStore | None = getattr(state, "tombstones", None)
     encoded = None if tombstones is None else tombstones.get(key)

@@ -31,7 +31,7 @@ _SCANNED: Final = "\ud800"
 class UndoLog:
     """The before images of one command's values, or None where it has none. Clear `images` before each command."""
 
-    def __init__(self, decoder: "msgspec.msgpack.Decoder[Any]") -> None:
+    def __init__(self, decoder: msgspec.msgpack.Decoder[Any]) -> None:
         self.images: dict[str, bytes | None] = {}
         self.large: set[str] = set()
         """The keys whose values are known to be too large."""

@@ -16,7 +16,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Mapping, MutableMapping, Sequence
 from contextlib import suppress
 from itertools import chain, islice
-from typing import Final, Generic, TypeVar
+from typing import Final, TypeVar
 
 import msgspec
 
@@ -74,17 +74,17 @@ class _RowsHeader(msgspec.Struct, frozen=True, array_like=True):
     has_unread: bool
 
 
-class ValueType(msgspec.Struct, Generic[V], frozen=True):
+class ValueType[V](msgspec.Struct, frozen=True):
     """The type of a machine's values. `is_exact` is the machine's `exact`."""
 
-    decoder: "msgspec.msgpack.Decoder[V]"
+    decoder: msgspec.msgpack.Decoder[V]
     name: str
     fingerprint: bytes
     is_exact: bool
     is_own_service: bool
 
 
-def open_values(
+def open_values[V](
     kind: ValueType[V],
     log_name: str,
     *,
@@ -93,7 +93,7 @@ def open_values(
     group: Callable[[V], str | None] | None,
     on_disk: bool,
     cached: bool,
-) -> "ValueStore[V]":
+) -> ValueStore[V]:
     """Return the store for these arguments of a `KeyedMachine`."""
     if on_disk and stores is not None:
         table = StoredTable(stores("values"))
@@ -104,7 +104,7 @@ def open_values(
     return CachedValues(kind, log_name, table) if cached and kind.is_exact else DiskValues(kind, log_name, table)
 
 
-class ValueStore(ABC, Generic[V]):
+class ValueStore[V](ABC):
     """A machine's values. `state` is their read-only view, and `listed` is the fastest mapping with their keys."""
 
     state: InMemory[V] | InTable[V]
@@ -130,10 +130,10 @@ class ValueStore(ABC, Generic[V]):
         if self.store is not None:
             self.store.read_error = None
 
-    def end(self) -> None:
+    def end(self) -> None:  # noqa: B027
         """End a batch."""
 
-    def undo(self, again: Callable[[], object]) -> None:
+    def undo(self, again: Callable[[], object]) -> None:  # noqa: B027
         """Undo the in-place changes of the current command, which has raised, and which `again` repeats."""
 
     def prepare(self, writes: Mapping[str, V | None]) -> list[Write[V]]:
@@ -258,7 +258,7 @@ class ValueStore(ABC, Generic[V]):
     def _restore(self, key: str, value: bytes, *, is_stored: bool) -> None:
         """Validate a snapshot's value, and add it to the state. `is_stored` says that the ordered store has it."""
 
-    def _update_store(self) -> None:
+    def _update_store(self) -> None:  # noqa: B027
         """Write the changes that the ordered store still lacks."""
 
     def _saved_store(self) -> Saved | None:

@@ -44,7 +44,7 @@ class TopicState(NamedTuple):
 
 
 @asynccontextmanager
-async def open_admin(topic: KafkaTopic) -> AsyncIterator["TopicAdmin"]:
+async def open_admin(topic: KafkaTopic) -> AsyncIterator[TopicAdmin]:
     """Yield a client for requests about a topic."""
     admin = TopicAdmin(thread := ClientThread(topic))
     try:

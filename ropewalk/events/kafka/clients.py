@@ -97,7 +97,7 @@ class ClientThread:
         if CLIENT_LOG.isEnabledFor(logging.DEBUG):
             CLIENT_LOG.debug("%s", self.topic.redact(template % values))
 
-    def _start(self, work: Callable[[], T]) -> "asyncio.Future[T | RopewalkError]":
+    def _start(self, work: Callable[[], T]) -> asyncio.Future[T | RopewalkError]:
         if has_green_threads():
             # The thread is a greenlet then, and a call that blocks in C would stop all others.
             return self._thread.do(lambda: sys.modules["gevent"].get_hub().threadpool.apply(self._attempt, (work,)))

@@ -56,7 +56,7 @@ Fetched = KafkaMessage | PartitionEnd | PartitionError
 
 
 @asynccontextmanager
-async def open_consumer(topic: KafkaTopic, *, group: str) -> AsyncIterator["TopicConsumer"]:
+async def open_consumer(topic: KafkaTopic, *, group: str) -> AsyncIterator[TopicConsumer]:
     """Yield a consumer. The library requires a `group`."""
     consumer = TopicConsumer(thread := ClientThread(topic))
     try:

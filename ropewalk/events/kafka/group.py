@@ -22,7 +22,7 @@ _COMMIT_S: Final = 5.0
 
 
 @asynccontextmanager
-async def open_group(topic: KafkaTopic, group: str) -> AsyncIterator["ConsumerGroup"]:
+async def open_group(topic: KafkaTopic, group: str) -> AsyncIterator[ConsumerGroup]:
     """Yield a client that commits a topic's offsets to a group."""
     client = ConsumerGroup(thread := ClientThread(topic))
     try:

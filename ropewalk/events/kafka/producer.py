@@ -41,7 +41,7 @@ class OutgoingMessage(NamedTuple):
 
 
 @asynccontextmanager
-async def open_producer(topic: KafkaTopic, retries: RetryLoop) -> AsyncIterator["TopicProducer"]:
+async def open_producer(topic: KafkaTopic, retries: RetryLoop) -> AsyncIterator[TopicProducer]:
     """Yield a producer, which reports its errors to `retries`. It connects when it first sends."""
     producer = TopicProducer(thread := ClientThread(topic), retries)
     try:

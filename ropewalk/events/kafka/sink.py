@@ -89,7 +89,7 @@ def with_kafka(
 
 
 async def _send_events(
-    topic: KafkaTopic, kinds: Set[str] | None, accept_missed: bool, skip: Set[str], node: "Node"
+    topic: KafkaTopic, kinds: Set[str] | None, accept_missed: bool, skip: Set[str], node: Node
 ) -> None:
     feed = cast("Node", publisher_of(node))
     declared = DECLARED_KINDS.of(feed.service)

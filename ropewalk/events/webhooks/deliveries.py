@@ -202,7 +202,7 @@ async def _report(followed: ServiceHandle, finding: Finding) -> None:
 async def _keep_up(
     own: ServiceHandle,
     clock: SteadyClock,
-    start: Callable[[State], "asyncio.Task[None]"],
+    start: Callable[[State], asyncio.Task[None]],
     note_change: Callable[[], None],
 ) -> None:
     """Keep deliveries running for every enabled endpoint, restarting them when its settings change."""

@@ -49,7 +49,7 @@ class BlockingClient:
             lambda: connect(at, api_key=api_key, ca=ca, client_cert=client_cert), name="ropewalk client"
         )
 
-    def __enter__(self) -> "BlockingClient":
+    def __enter__(self) -> BlockingClient:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -106,7 +106,7 @@ class OperatorAuth(httpx.Auth):
         # Like an API key, it is only for a service that the user has named.
         self._configured = None if credentials is WITHOUT_KEY else configured_key()
 
-    def auth_flow(self, request: httpx.Request) -> Generator[httpx.Request, httpx.Response, None]:
+    def auth_flow(self, request: httpx.Request) -> Generator[httpx.Request, httpx.Response]:
         """Send a request with the key. A mounted app stores its key at its first request, so that is repeated."""
         if self._login is not None:
             request = next(self._login.auth_flow(request))

@@ -21,7 +21,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from functools import lru_cache, partial
 from http import HTTPStatus
 from types import GenericAlias
-from typing import Any, Final, Generic, TypeVar, cast
+from typing import Any, Final, cast
 from urllib.parse import urlsplit
 
 import httpx
@@ -59,8 +59,6 @@ from ropewalk.observability.traces import answered, calling, start_call
 from ropewalk.runtime.partition.resilience_metrics import RESILIENCE
 from ropewalk.runtime.service.operations import DEADLINE, IDEMPOTENCY_KEY, JSON, TOKEN
 from ropewalk.storage.ports.read_levels import STRONG, AtLeast, ReadLevel, Stale
-
-R = TypeVar("R")
 
 _CONNECT_S: Final = 5.0
 
@@ -104,7 +102,7 @@ class HttpRequest(msgspec.Struct, frozen=True):
     sent_to: list[str] | None = None
     worker: WorkerId | None = None
     discovers: bool = False
-    begun: "FirstAttempt | None" = None
+    begun: FirstAttempt | None = None
 
     @property
     def may_repeat(self) -> bool:
@@ -112,14 +110,14 @@ class HttpRequest(msgspec.Struct, frozen=True):
         return bool(self.key) or self.method == "GET" or not self.changes
 
 
-class Replied(msgspec.Struct, Generic[R], frozen=True):
+class Replied[R](msgspec.Struct, frozen=True):
     """The reply to a command, and the consistency token of the record in which it was applied."""
 
     reply: R
     token: str
 
 
-class Answered(msgspec.Struct, Generic[R], frozen=True):
+class Answered[R](msgspec.Struct, frozen=True):
     """A query's result, and the consistency token of the state that it was read from."""
 
     answer: R
@@ -479,7 +477,7 @@ async def open_pooled_client(
         yield client, {each.name: each for each in services.values()}
 
 
-async def call(
+async def call[R](
     client: Client[HttpRequest, httpx.Response],
     command: msgspec.Struct,
     *,
@@ -504,7 +502,7 @@ async def call(
         raise OutcomeUnknown(f"{name} took effect, but its reply has another type than expected: {error}") from error
 
 
-async def ask(
+async def ask[R](
     client: Client[HttpRequest, httpx.Response],
     query: msgspec.Struct,
     *,
@@ -539,7 +537,7 @@ async def keys(
     return await _read(client, question, Page, deadline_s=deadline_s)
 
 
-async def _read(
+async def _read[R](
     client: Client[HttpRequest, httpx.Response], question: HttpRequest, kind: type[R], *, deadline_s: float
 ) -> R:
     try:

@@ -51,7 +51,7 @@ _UNTRACED_REQUESTS: Final = 1_000
 class DirectCommands:
     """The direct requests of one server. `start_task` runs work in a task that the server's shutdown waits for."""
 
-    def __init__(self, start_task: Callable[[Coroutine[Any, Any, Any]], "asyncio.Task[Any]"]) -> None:
+    def __init__(self, start_task: Callable[[Coroutine[Any, Any, Any]], asyncio.Task[Any]]) -> None:
         self.start_task, self._loop, self._context = start_task, asyncio.get_running_loop(), copy_context()
         self._arrived: list[DirectRequest] = []
         self._linger = Linger()

@@ -99,7 +99,7 @@ class RequestCycle(ResponseState):
         self._on_complete = on_complete
         self._changed = asyncio.Event()
 
-    async def run(self, answer: Callable[["RequestCycle"], Awaitable[None]]) -> None:
+    async def run(self, answer: Callable[[RequestCycle], Awaitable[None]]) -> None:
         """Call the application. If it fails, answer 500, or close the connection if the response has begun."""
         try:
             await answer(self)

@@ -270,7 +270,7 @@ def _nothing() -> None:
     """Do nothing: the default check before each chunk, for files that the application has checked."""
 
 
-def _tell(ended: "asyncio.Future[None]", error: Exception | None) -> None:
+def _tell(ended: asyncio.Future[None], error: Exception | None) -> None:
     if ended.done():
         return
     if error is None:

@@ -75,7 +75,7 @@ async def gossiping(
     other_keys: Sequence[str] = (),
     period_s: float = PERIOD_S,
     no_access: bool = False,
-) -> AsyncIterator["Members"]:
+) -> AsyncIterator[Members]:
     """Join a gossip group until the block ends.
 
     `join` lists other members as HOST:PORT. `url`, `services` and `version` are published to all. `advertise` is the
@@ -118,7 +118,7 @@ async def gossiping(
 class Members:
     """The local member's view of the other members of its gossip group."""
 
-    def __init__(self, wire: "_Wire", *, is_local: bool = False) -> None:
+    def __init__(self, wire: _Wire, *, is_local: bool = False) -> None:
         self._is_local = is_local
         self._wire = wire
         self._gossip = wire.gossip

@@ -64,7 +64,7 @@ class MqttServer(NamedTuple):
     is_secure: bool = False
 
     @staticmethod
-    def at(url: str, *, client: str = "ropewalk") -> "MqttServer":
+    def at(url: str, *, client: str = "ropewalk") -> MqttServer:
         """Parse mqtt[s]://[USER:PASSWORD@]HOST[:PORT][/CLIENT]. Raises Rejected for any other URL."""
         try:
             parts = urlsplit(url)
@@ -103,7 +103,7 @@ class MqttServer(NamedTuple):
                 report.failed(str(error) or f"no answer within {_ANSWER_S:g} s")
             await asyncio.sleep(_AGAIN_S)
 
-    async def _connect(self, report: "_Report") -> "_Connection":
+    async def _connect(self, report: _Report) -> _Connection:
         """Return a connection that the server has accepted."""
         async with asyncio.timeout(_ANSWER_S):
             tls = ssl.create_default_context() if self.is_secure else None

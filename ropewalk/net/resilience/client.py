@@ -20,7 +20,7 @@ import math
 from collections import deque
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
-from typing import Final, Generic, Protocol, TypeVar
+from typing import Final, Protocol, TypeVar
 
 import msgspec
 
@@ -36,7 +36,6 @@ from ropewalk.net.resilience.outcomes import HealthSignal, sign_of
 from ropewalk.net.resilience.retries import Failure, Idempotency, RetryPolicy
 from ropewalk.net.resilience.wait_queue import WaitQueue
 
-Q = TypeVar("Q")
 A = TypeVar("A")
 Asked = TypeVar("Asked", contravariant=True)
 Answered = TypeVar("Answered", covariant=True)
@@ -85,7 +84,7 @@ class ClientState(msgspec.Struct, frozen=True):
     deadlines_passed: int
 
 
-class _Request(msgspec.Struct, Generic[Q], frozen=True):
+class _Request[Q](msgspec.Struct, frozen=True):
     """A request being retried, with the targets that have failed it so far.
 
     A target that has not responded after `silent_s` may be hanging.
@@ -101,7 +100,7 @@ class _Request(msgspec.Struct, Generic[Q], frozen=True):
     head_start_s: float = 0.0
 
 
-class Client(Generic[Q, A]):
+class Client[Q, A]:
     """A client that sends each call to one of its targets. `draw` returns random numbers in [0, 1)."""
 
     def __init__(
@@ -419,7 +418,7 @@ def _check_count(targets: Sequence[object]) -> None:
         raise Rejected(f"A client needs 1 to {TARGETS_MAX} targets, not {len(targets)}.")
 
 
-async def _first_answer(asked: Sequence["asyncio.Task[A | RopewalkError]"]) -> A | RopewalkError:
+async def _first_answer[A](asked: Sequence[asyncio.Task[A | RopewalkError]]) -> A | RopewalkError:
     """Return the first successful result, or else the first task's error, unless that hides an unknown outcome."""
     waiting = list(asked)
     while waiting:

@@ -40,11 +40,11 @@ class Deadline(msgspec.Struct, frozen=True, order=True):
         """Return True if the deadline has passed."""
         return self.at_s <= now_s
 
-    def sooner(self, other: "Deadline") -> "Deadline":
+    def sooner(self, other: Deadline) -> Deadline:
         """Return the earlier of this deadline and `other`."""
         return min(self, other)
 
-    def for_next_hop(self, now_s: float, *, margin_s: float = HOP_MARGIN_S) -> "Deadline":
+    def for_next_hop(self, now_s: float, *, margin_s: float = HOP_MARGIN_S) -> Deadline:
         """Return the deadline to propagate: earlier by the margin, or already passed if too little time is left."""
         onward = Deadline(self.at_s - margin_s)
         return onward if onward.left_s(now_s) >= HOP_LEAST_S else Deadline(min(self.at_s, now_s))

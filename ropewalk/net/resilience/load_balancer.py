@@ -99,7 +99,7 @@ class Member:
         self._failures_in_a_row = self._failures_in_a_row + 1 if is_failure else 0
         self.successes += ((0.0 if is_failure else 1.0) - self.successes) / EJECTION_MEMORY_CALLS
 
-    def is_outlier(self, others: Sequence["Member"]) -> bool:
+    def is_outlier(self, others: Sequence[Member]) -> bool:
         """Return True if the target failed many times in a row, or much more often than `others`."""
         if self._failures_in_a_row >= EJECTION_FAILURES:
             return True

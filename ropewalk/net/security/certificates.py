@@ -90,7 +90,7 @@ class _Known(msgspec.Struct, frozen=True):
     """The parsed contents of a certificate that a trusted authority has issued."""
 
     signer: Signer
-    key: "EllipticCurvePublicKey"
+    key: EllipticCurvePublicKey
     ends_s: float
     is_revoked: bool
 
@@ -110,9 +110,9 @@ class Credentials:
     def __init__(
         self,
         path: Path,
-        key: "EllipticCurvePrivateKey",
-        certificate: "x509.Certificate",
-        authorities: Sequence["x509.Certificate"],
+        key: EllipticCurvePrivateKey,
+        certificate: x509.Certificate,
+        authorities: Sequence[x509.Certificate],
     ) -> None:
         self.path = path
         self.certificate = certificate.public_bytes(Encoding.DER)
@@ -128,7 +128,7 @@ class Credentials:
         self.owner = known.signer
 
     @classmethod
-    def read(cls, file: str | Path) -> "Credentials":
+    def read(cls, file: str | Path) -> Credentials:
         """Load credentials from a PEM file. Raises Rejected if it can't be read, or lacks a part."""
         path = Path(file)
         try:
@@ -229,18 +229,18 @@ class Credentials:
 class Authority:
     """A certificate authority: its private key and its self-signed certificate."""
 
-    def __init__(self, key: "EllipticCurvePrivateKey", certificate: "x509.Certificate") -> None:
+    def __init__(self, key: EllipticCurvePrivateKey, certificate: x509.Certificate) -> None:
         self.key = key
         self.certificate = certificate
 
     @classmethod
-    def create(cls) -> "Authority":
+    def create(cls) -> Authority:
         """Return a new authority."""
         key, issuer = _new_key(), _named(_AUTHORITY)
         return cls(key, _issued(issuer, key.public_key(), issuer, key, is_authority=True))
 
     @classmethod
-    def parse(cls, key_pem: bytes) -> "Authority":
+    def parse(cls, key_pem: bytes) -> Authority:
         """Load an authority from its `key_pem`. Raises ValueError or TypeError if that is invalid."""
         key = load_pem_private_key(key_pem, password=None)
         if not isinstance(key, ec.EllipticCurvePrivateKey):
@@ -263,7 +263,7 @@ class Authority:
         issued = _issued(_named(name, unit=unit), key.public_key(), self.certificate.subject, self.key, hosts=hosts)
         return _private_pem(key) + _pem(issued, self.certificate)
 
-    def reissue(self, old: "x509.Certificate") -> bytes:
+    def reissue(self, old: x509.Certificate) -> bytes:
         """Return a new private key and certificate chain for the subject and hosts of `old`."""
         key = _new_key()
         issued = _issued(old.subject, key.public_key(), self.certificate.subject, self.key, hosts=hosts_of(old))
@@ -274,13 +274,13 @@ class Authority:
         """True if this authority would end before a server's certificate that it issues now."""
         return self.certificate.not_valid_after_utc < datetime.now(UTC) + _SERVER_VALID
 
-    def extended(self) -> "Authority":
+    def extended(self) -> Authority:
         """Return this authority with a new end. Its name and key stay, so all that it has issued stays valid."""
         name = self.certificate.subject
         return Authority(self.key, _issued(name, self.key.public_key(), name, self.key, is_authority=True))
 
 
-def is_issued_by(authorities: Sequence["x509.Certificate"], certificate: "x509.Certificate | bytes") -> bool:
+def is_issued_by(authorities: Sequence[x509.Certificate], certificate: x509.Certificate | bytes) -> bool:
     """Return True if one of the authorities has directly signed a certificate, which may be in DER format."""
     for authority in authorities:
         with suppress(ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm, x509.InvalidVersion):
@@ -290,7 +290,7 @@ def is_issued_by(authorities: Sequence["x509.Certificate"], certificate: "x509.C
     return False
 
 
-def hosts_of(certificate: "x509.Certificate") -> list[str]:
+def hosts_of(certificate: x509.Certificate) -> list[str]:
     """Return the names and addresses for which a certificate is valid. A client's has none."""
     try:
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
@@ -384,29 +384,29 @@ def _authority_in(folder: Path) -> Authority:
     raise Rejected(f"{folder} has no {KEY_FILE}. Use the folder in which the certificates were created.")
 
 
-def _issued_in(folder: Path) -> "list[x509.Certificate]":
+def _issued_in(folder: Path) -> list[x509.Certificate]:
     """Return the certificates on record as issued in a folder. Older releases recorded none."""
     return _certificates_in(folder / _ISSUED_FILE)
 
 
-def _certificates_in(file: Path) -> "list[x509.Certificate]":
+def _certificates_in(file: Path) -> list[x509.Certificate]:
     return x509.load_pem_x509_certificates(file.read_bytes()) if exists(file) else []
 
 
-def _named(name: str, *, unit: str = "") -> "x509.Name":
+def _named(name: str, *, unit: str = "") -> x509.Name:
     units = [x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, unit)] if unit else []
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name), *units])
 
 
 def _issued(
-    subject: "x509.Name",
-    key: "EllipticCurvePublicKey",
-    issuer: "x509.Name",
-    signing: "EllipticCurvePrivateKey",
+    subject: x509.Name,
+    key: EllipticCurvePublicKey,
+    issuer: x509.Name,
+    signing: EllipticCurvePrivateKey,
     *,
     is_authority: bool = False,
     hosts: Sequence[str] = (),
-) -> "x509.Certificate":
+) -> x509.Certificate:
     """Issue a certificate (RFC 5280) that binds `key` to `subject`."""
     now = datetime.now(UTC)
     builder = (
@@ -433,29 +433,29 @@ def _issued(
     return builder.sign(signing, hashes.SHA256())
 
 
-def _host_name(host: str) -> "x509.GeneralName":
+def _host_name(host: str) -> x509.GeneralName:
     try:
         return x509.IPAddress(ip_address(host))
     except ValueError:
         return x509.DNSName(host)
 
 
-def _new_key() -> "EllipticCurvePrivateKey":
+def _new_key() -> EllipticCurvePrivateKey:
     return ec.generate_private_key(ec.SECP256R1())
 
 
-def _name_of(certificate: "x509.Certificate") -> str:
+def _name_of(certificate: x509.Certificate) -> str:
     [name] = certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
     return str(name.value)
 
 
-def _fingerprint(certificate: "x509.Certificate") -> bytes:
+def _fingerprint(certificate: x509.Certificate) -> bytes:
     return certificate.fingerprint(hashes.SHA256())
 
 
-def _pem(*certificates: "x509.Certificate") -> bytes:
+def _pem(*certificates: x509.Certificate) -> bytes:
     return b"".join(each.public_bytes(Encoding.PEM) for each in certificates)
 
 
-def _private_pem(key: "EllipticCurvePrivateKey") -> bytes:
+def _private_pem(key: EllipticCurvePrivateKey) -> bytes:
     return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())

@@ -26,7 +26,7 @@ class Expiry(NamedTuple):
     notice_s: float
 
     @classmethod
-    def of(cls, certificate: "x509.Certificate") -> "Expiry":
+    def of(cls, certificate: x509.Certificate) -> Expiry:
         """Return the expiry of a certificate."""
         begins, ends = certificate.not_valid_before_utc, certificate.not_valid_after_utc
         return cls(ends.timestamp(), min(NOTICE_S, (ends - begins).total_seconds() * _NOTICE_SHARE))
@@ -40,7 +40,7 @@ class Expiry(NamedTuple):
         return [f"The certificate {where} {'expires' if left_s > 0 else 'expired'} on {_date(self.ends_s)}. {advice}"]
 
 
-def certificates_in(pem: bytes) -> "list[x509.Certificate]":
+def certificates_in(pem: bytes) -> list[x509.Certificate]:
     """Return the certificates in PEM text, or none if it is invalid."""
     try:
         return x509.load_pem_x509_certificates(pem)
@@ -48,7 +48,7 @@ def certificates_in(pem: bytes) -> "list[x509.Certificate]":
         return []
 
 
-def why_not_current(certificate: "x509.Certificate") -> str:
+def why_not_current(certificate: x509.Certificate) -> str:
     """Return a phrase if a certificate has expired or is not valid yet, else an empty string."""
     begins_s, ends_s = certificate.not_valid_before_utc.timestamp(), certificate.not_valid_after_utc.timestamp()
     if time.time() < begins_s:

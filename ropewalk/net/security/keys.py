@@ -39,7 +39,7 @@ class NewKeys(msgspec.Struct, frozen=True):
 
 class _Known(msgspec.Struct, frozen=True):
     signer: Signer
-    key: "Ed25519PublicKey"
+    key: Ed25519PublicKey
     is_revoked: bool
 
 

@@ -186,13 +186,13 @@ def _listed(names: Sequence[str]) -> str:
 
 
 @lru_cache(maxsize=16)
-def _loaded(private: bytes) -> "EllipticCurvePrivateKey":
+def _loaded(private: bytes) -> EllipticCurvePrivateKey:
     """Load a private key. Cached, because loading takes longer than signing."""
     return ec.derive_private_key(int.from_bytes(private, "big"), ec.SECP256R1())
 
 
 @lru_cache(maxsize=128)
-def _loaded_public(x: str, y: str) -> "EllipticCurvePublicKey":
+def _loaded_public(x: str, y: str) -> EllipticCurvePublicKey:
     east, north = (int.from_bytes(urlsafe_b64decode(each + "=" * (-len(each) % 4)), "big") for each in (x, y))
     return ec.EllipticCurvePublicNumbers(east, north, ec.SECP256R1()).public_key()
 

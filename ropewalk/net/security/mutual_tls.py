@@ -80,13 +80,13 @@ class CertificateGate:
         for client in list(self._handshakes):
             self._drop(client)
 
-    def _drop(self, client: "_Client") -> None:
+    def _drop(self, client: _Client) -> None:
         self._names.pop(client, None)
         if (task := self._handshakes.pop(client, None)) is not None:
             task.cancel()
         client.transport.abort()
 
-    async def _admit(self, client: "_Client", connected: Callable[[], asyncio.Protocol]) -> None:
+    async def _admit(self, client: _Client, connected: Callable[[], asyncio.Protocol]) -> None:
         try:
             async with asyncio.timeout(self._handshake_s):
                 await client.is_secured.wait()
@@ -119,7 +119,7 @@ class _Client(asyncio.Protocol):
 
     transport: asyncio.Transport
 
-    def __init__(self, accepted: Callable[["_Client"], None], lost: Callable[["_Client"], None]) -> None:
+    def __init__(self, accepted: Callable[[_Client], None], lost: Callable[[_Client], None]) -> None:
         self.is_secured = asyncio.Event()
         self._accepted = accepted
         self._lost = lost

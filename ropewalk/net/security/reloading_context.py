@@ -28,7 +28,7 @@ class ReloadingContext(ssl.SSLContext):
     `connections` holds the open connections of a server.
     """
 
-    def __new__(cls, _: Callable[[], ssl.SSLContext]) -> "ReloadingContext":
+    def __new__(cls, _: Callable[[], ssl.SSLContext]) -> ReloadingContext:
         """Allocate the unused context: asyncio and httpx accept only instances of `SSLContext`."""
         return super().__new__(cls, ssl.PROTOCOL_TLS_CLIENT)
 

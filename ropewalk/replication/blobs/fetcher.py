@@ -82,7 +82,7 @@ class Peers(Protocol):
         ...
 
 
-Outside = Callable[[int], AsyncGenerator[bytes, None]]
+Outside = Callable[[int], AsyncGenerator[bytes]]
 """A function that streams external content from a byte offset. It raises RopewalkError if cut off."""
 
 
@@ -281,7 +281,7 @@ class Fetcher:
             return await self._peers.give(asked.name, ref.address, writer.end, may_fetch=asked.may_fetch)
 
 
-async def _in_time(content: AsyncGenerator[bytes, None]) -> AsyncGenerator[bytes, None]:
+async def _in_time(content: AsyncGenerator[bytes]) -> AsyncGenerator[bytes]:
     """Yield a source's chunks. Raises TimeoutError if it stalls; the consumer's time does not count."""
     async with aclosing(content):
         while True:

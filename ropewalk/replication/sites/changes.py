@@ -9,7 +9,7 @@ Checked by: tests/replication/sites/test_machine.py
 """
 
 from collections.abc import Iterable, Mapping
-from typing import Any, Final, Generic, TypeVar, cast
+from typing import Any, Final, cast
 
 import msgspec
 
@@ -18,9 +18,6 @@ from ropewalk.core.codec import checksum
 from ropewalk.core.site_messages import ENVELOPE
 from ropewalk.core.vector_clock import VectorClock
 from ropewalk.replication.sites.versions import Version
-
-V = TypeVar("V")
-
 
 CHANGED: Final = "site.changed"
 """The event kind under which every site publishes each change that it applies."""
@@ -59,7 +56,7 @@ _BETWEEN: Final = "~"
 _OF: Final = "."
 
 
-class Change(msgspec.Struct, Generic[V], frozen=True, array_like=True, gc=False):
+class Change[V](msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The writes of one command, replicated as change `number` of `site`.
 
     `seen` is the site's vector clock before the change.
@@ -115,7 +112,7 @@ class Known(msgspec.Struct, frozen=True, gc=False):
         """Return the vector clock: the number of locally applied changes of each site."""
         return {each.site: each.number for each in self.heads}
 
-    def with_own(self, head: Head) -> "Known":
+    def with_own(self, head: Head) -> Known:
         """Return a copy with `head` as this site's latest change.
 
         Twice as fast as `with_heads`, since every command needs it.
@@ -126,14 +123,14 @@ class Known(msgspec.Struct, frozen=True, gc=False):
                 return Known(own, (*heads[:place], head, *heads[place + 1 :]), self.feeds, self.base)
         return Known(own, (*heads, head), self.feeds, self.base)
 
-    def with_heads(self, heads: Iterable[Head]) -> "Known":
+    def with_heads(self, heads: Iterable[Head]) -> Known:
         """Return a copy with newer heads."""
         newest = {each.site: each for each in self.heads}
         for each in heads:
             newest[each.site] = each
         return Known(self.own, tuple(newest.values()), self.feeds, self.base)
 
-    def with_feed(self, feed: str, through: int) -> "Known":
+    def with_feed(self, feed: str, through: int) -> Known:
         """Return a copy that records `feed` as read up to event `through`."""
         return msgspec.structs.replace(self, feeds=tuple({**dict(self.feeds), feed: through}.items()))
 
@@ -229,7 +226,7 @@ class Revoked(msgspec.Struct, frozen=True, array_like=True, tag="revoked"):
     listed: bytes
 
 
-class State(msgspec.Struct, Generic[V], frozen=True, array_like=True):
+class State[V](msgspec.Struct, frozen=True, array_like=True):
     """A state transfer's content: the sender's heads, and the key versions that the receiver lacks."""
 
     heads: tuple[Head, ...]

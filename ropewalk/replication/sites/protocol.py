@@ -16,7 +16,6 @@ from ropewalk.net.security.certificates import Signer
 from ropewalk.replication.sites.changes import Seal, site_of
 from ropewalk.replication.sites.limits import BODY_BYTES_MAX
 
-T = TypeVar("T")
 M = TypeVar("M", "Asked", "Page", "AskedState", "StatePart", "Calls")
 
 
@@ -148,7 +147,7 @@ class StatePart(msgspec.Struct, frozen=True):
 class Signed(bytes):
     """A response body, with the site that signed it."""
 
-    def __new__(cls, body: bytes, by: Signer) -> "Signed":
+    def __new__(cls, body: bytes, by: Signer) -> Signed:
         made = super().__new__(cls, body)
         made.by = by
         return made
@@ -161,7 +160,7 @@ def packed(message: msgspec.Struct) -> bytes:
     return zlib.compress(msgspec.msgpack.encode(message), 1)
 
 
-def unpacked(body: bytes, kind: type[T]) -> T:
+def unpacked[T](body: bytes, kind: type[T]) -> T:
     """Decompress and decode a message. Raises Rejected if it is invalid or too large."""
     reading = zlib.decompressobj()
     try:
@@ -173,7 +172,7 @@ def unpacked(body: bytes, kind: type[T]) -> T:
         raise Rejected(f"What another site sent can't be read: {error}") from error
 
 
-def signed_by(signer: Signer | None, message: M) -> M:
+def signed_by[M: ("Asked", "Page", "AskedState", "StatePart", "Calls")](signer: Signer | None, message: M) -> M:
     """Return `message`, or raise Rejected if its sender is not its signer."""
     # A site that has no changes has no name in changes.
     own = "" if isinstance(message, AskedState | Calls) else message.own

@@ -16,7 +16,7 @@ Checked by: tests/replication/sites/test_versions.py
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache, reduce
-from typing import Any, Final, Generic, TypeVar, cast
+from typing import Any, Final, TypeVar, cast
 
 import msgspec
 
@@ -55,7 +55,7 @@ Merge = Callable[[Any, Any], Any]
 """A function that merges two values. It must be commutative, associative and idempotent."""
 
 
-class Version(msgspec.Struct, Generic[V], frozen=True, array_like=True, gc=False):
+class Version[V](msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A value written by change `number` of `site`. A value of None is a deletion."""
 
     site: str
@@ -112,7 +112,7 @@ def needs_merge(versions: Versions) -> bool:
     return any(each != left[0] for each in left)
 
 
-def as_merged(versions: Versions, value: V | None) -> tuple[Version[V]]:
+def as_merged[V](versions: Versions, value: V | None) -> tuple[Version[V]]:
     """Return a merged value in its stored form, labelled with the names of its source versions."""
     return (Version(names_of(versions), 0, 0, value),)
 

@@ -94,7 +94,7 @@ class _Progress(msgspec.Struct, frozen=True):
 class Archiver:
     """One process's settings for an archive, and its `hold` on the logs."""
 
-    def __init__(self, where: "str | os.PathLike[str]", keep: timedelta | None, data_key: bytes | None) -> None:
+    def __init__(self, where: str | os.PathLike[str], keep: timedelta | None, data_key: bytes | None) -> None:
         if not isinstance(where, str | os.PathLike):
             raise invalid("archive", where, "a folder or s3://BUCKET/PREFIX")
         keep = timedelta(seconds=limits.ARCHIVE_KEPT_S) if keep is None else keep
@@ -224,7 +224,7 @@ class Archiver:
     @asynccontextmanager
     async def running(
         self, nodes: Mapping[str, Node], engine: Engine, *, on_replaced: Callable[[Replaced], None] = lambda _: None
-    ) -> AsyncIterator["Archiving"]:
+    ) -> AsyncIterator[Archiving]:
         """Archive until the block ends, and then the last records. Raises Rejected if the archive has other data.
 
         If a restore replaces the data meanwhile, archiving fails from then on, and calls `on_replaced`.

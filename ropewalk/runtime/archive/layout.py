@@ -94,7 +94,7 @@ class Moment(msgspec.Struct, frozen=True):
         """The time before which the cut has all acknowledged writes."""
         return self.time_ns - self.uncertain_ns
 
-    def includes(self, other: "Moment") -> bool:
+    def includes(self, other: Moment) -> bool:
         """Return True if no log is behind its position in `other`."""
         return all(log in self.cut and self.cut[log].position >= at.position for log, at in other.cut.items())
 

@@ -43,7 +43,7 @@ class _Extent(NamedTuple):
     until_ns: int
     cause: str
 
-    def ran_beside(self, original: "_Extent") -> bool:
+    def ran_beside(self, original: _Extent) -> bool:
         """Return True if this may be a trial copy: `original` was there first, and went on after this began."""
         if original.timeline.number > self.timeline.number:
             return original.cause == "displaced"
@@ -64,7 +64,7 @@ async def plan_recovery(
     at_ns: int | None = None,
     timeline: int | None = None,
     cache: Bucket | None = None,
-) -> "Recovery":
+) -> Recovery:
     """Read and verify the state at a time, by default the latest. `spool` is an empty temporary file.
 
     Raises Rejected unless exactly one timeline has that time, and Damaged if a needed object is missing or damaged.
@@ -248,7 +248,7 @@ class Recovery:
                 self._spool.seek(offset)
                 yield msgspec.msgpack.decode(self._spool.read(size))[max(0, after - start) : through - start]
 
-    async def frames(self) -> AsyncGenerator[Frame, None]:
+    async def frames(self) -> AsyncGenerator[Frame]:
         """Yield the frames for `ropewalk.runtime.backups.restore`."""
         yield self.head
         async for frame in self._contents([*self._blobs.items()]):

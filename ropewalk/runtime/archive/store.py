@@ -11,7 +11,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, 
 from contextlib import aclosing, suppress
 from functools import partial
 from itertools import islice
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Self
 
 import msgspec
 
@@ -34,9 +34,6 @@ from ropewalk.runtime.archive.layout import (
 )
 from ropewalk.runtime.archive.probes import ignores_conditions
 from ropewalk.storage.transfer.buckets import Bucket
-
-T = TypeVar("T")
-R = TypeVar("R")
 
 _THREAD_FROM_BYTES: Final = 32_768
 _STEPS_AHEAD: Final = 16
@@ -89,7 +86,7 @@ class ArchiveStore:
             raise ignores_conditions(bucket)
         return store
 
-    async def timelines(self) -> list["Timeline"]:
+    async def timelines(self) -> list[Timeline]:
         """Return all timelines, oldest first."""
         return [Timeline(self, number) for number in await self.numbers("timelines")]
 
@@ -164,11 +161,11 @@ class Timeline:
         """Read a step."""
         return msgspec.msgpack.decode(await self.store.read(self.step_name(number)), type=Step)
 
-    def steps(self, first: int, last: int) -> "aclosing[AsyncGenerator[Step, None]]":
+    def steps(self, first: int, last: int) -> aclosing[AsyncGenerator[Step]]:
         """Return a context manager that reads the steps from `first` to `last` in order."""
         return aclosing(_read_ahead(self.step, range(first, last + 1), _STEPS_AHEAD))
 
-    def intact_steps(self, numbers: Iterable[int]) -> "aclosing[AsyncGenerator[Step | None, None]]":
+    def intact_steps(self, numbers: Iterable[int]) -> aclosing[AsyncGenerator[Step | None]]:
         """Return a context manager that reads some steps, with None for each that is missing or damaged."""
 
         async def read(number: int) -> Step | None:
@@ -214,14 +211,14 @@ class Timeline:
         await self.store.write(next(names), bytes(buffer), replaces=True)
 
 
-async def compute(function: Callable[[bytes], R], content: bytes) -> R:
+async def compute[R](function: Callable[[bytes], R], content: bytes) -> R:
     """Call a function that releases the interpreter's lock, in a thread if the content is large."""
     return function(content) if len(content) < _THREAD_FROM_BYTES else await asyncio.to_thread(function, content)
 
 
-async def _read_ahead(
+async def _read_ahead[T, R](
     read: Callable[[T], Coroutine[Any, Any, R]], items: Iterable[T], count: int
-) -> AsyncGenerator[R, None]:
+) -> AsyncGenerator[R]:
     """Yield the results in order, with up to `count` reads under way."""
     tasks = (asyncio.create_task(read(item)) for item in items)
     running = deque(islice(tasks, count))

@@ -109,7 +109,7 @@ class ReferencedBlob(NamedTuple):
 
 
 @asynccontextmanager
-async def open_backup(node: Node) -> AsyncIterator["Backup"]:
+async def open_backup(node: Node) -> AsyncIterator[Backup]:
     """Take a consistent cut of all partitions, and pin its data until the block ends.
 
     Raises NotAccepted if a partition has stopped, or has no leader now, and Rejected if it would lack blobs.
@@ -146,7 +146,7 @@ async def open_step(
     wait_s: float = 0.0,
     *,
     through: Mapping[str, Reached] | None = None,
-) -> AsyncIterator["Backup"]:
+) -> AsyncIterator[Backup]:
     """Read the records after `since` (see `positions_of`), up to a new causally closed cut or the cut `through`.
 
     It has all logs, or only `logs`, and waits up to `wait_s` for a record in one of them. A split's new logs are
@@ -173,7 +173,7 @@ async def open_step(
 
 
 @asynccontextmanager
-async def open_step_or_backup(node: Node, step: StepRequest | None) -> AsyncIterator["Backup"]:
+async def open_step_or_backup(node: Node, step: StepRequest | None) -> AsyncIterator[Backup]:
     """Open a step. Without one, or if the logs don't continue there, open a backup."""
     async with AsyncExitStack() as kept:
         opening = open_backup(node) if step is None else open_step(node, step.since, step.logs, step.wait_s)
@@ -186,7 +186,7 @@ async def open_step_or_backup(node: Node, step: StepRequest | None) -> AsyncIter
 
 
 @asynccontextmanager
-async def open_snapshots(node: Node, request: SnapshotsRequest) -> AsyncIterator["Backup"]:
+async def open_snapshots(node: Node, request: SnapshotsRequest) -> AsyncIterator[Backup]:
     """Open the part of a backup that a system's SQL mirror needs. Other services write no snapshot for it.
 
     The header's `restart` says why the logs don't continue from the request's positions, if they don't.
@@ -400,7 +400,7 @@ class Backup:
         except RopewalkError as error:
             yield writer.encode(Broken(str(error)))
 
-    async def frames(self) -> AsyncGenerator[Frame, None]:
+    async def frames(self) -> AsyncGenerator[Frame]:
         """Yield the frames of the backup. Raises Damaged if stored data is corrupt."""
         yield self.head
         # First, so that no service starts from a restore that was cut off among them.

@@ -88,7 +88,7 @@ async def settled(_: Mapping[str, ServiceHandle]) -> None:
     """Do nothing. This is the default `settle` hook: most services need no preparation for a split."""
 
 
-async def read_backup(file: Path) -> AsyncGenerator[Frame, None]:
+async def read_backup(file: Path) -> AsyncGenerator[Frame]:
     """Yield the frames of a backup file. Raises Damaged, with the offset, if it is truncated or corrupt."""
     with file.open("rb") as opened:
         for frame in read_frames(iter(partial(opened.read, _READ_BYTES), b""), where=str(file)):
@@ -321,7 +321,7 @@ def _not_empty(services: Sequence[str] | set[str]) -> Rejected:
     )
 
 
-async def _restore_part(incoming: "_Incoming", storage: Storage, at: PartitionAt) -> None:
+async def _restore_part(incoming: _Incoming, storage: Storage, at: PartitionAt) -> None:
     position = at.base
     while position < at.reached.position:
         payloads = await incoming.records(at.reached.position - position)

@@ -10,7 +10,7 @@ Checked by: tests/runtime/calls/test_without_replicas.py
 """
 
 from collections.abc import Awaitable, Callable
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -21,13 +21,10 @@ from ropewalk.runtime.calls.rpc_server import INSPECTIONS
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.service.handles import PartitionHandle
 
-Q = TypeVar("Q")
-R = TypeVar("R")
-
 _DEADLINE_S: Final = 2.0
 
 
-class Inspection(Generic[Q, R]):
+class Inspection[Q, R]:
     """A function that reads a replica, and that other nodes can call by its name.
 
     `question` and `result` are the types of its argument and result. It must be harmless to repeat.

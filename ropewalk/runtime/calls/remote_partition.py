@@ -499,7 +499,7 @@ class RemotePartition:
         return await read_remote_snapshot(look, fetch)
 
     @asynccontextmanager
-    async def subscribe(self, subject: str, *, catch_up: bool = True) -> AsyncIterator["RemoteEventWatch"]:
+    async def subscribe(self, subject: str, *, catch_up: bool = True) -> AsyncIterator[RemoteEventWatch]:
         """Subscribe to a subject's events until the block ends. A subject that ends with `/` is a prefix."""
         del catch_up
         page = await self.read_events(None)

@@ -7,17 +7,14 @@ Checked by: tests/runtime/calls/test_remote_partition.py, tests/runtime/calls/te
 """
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TypeVar
 
 from ropewalk.runtime.service.handles import Queries
-
-T = TypeVar("T")
 
 FetchAnswers = Callable[[Sequence[bytes]], Awaitable[tuple[Sequence[bytes], int]]]
 """A function that answers queries from one state, and also returns the number of that state's last event."""
 
 
-async def read_remote_snapshot(look: Callable[[Callable[[bytes], bytes], int], T], fetch: FetchAnswers) -> T:
+async def read_remote_snapshot[T](look: Callable[[Callable[[bytes], bytes], int], T], fetch: FetchAnswers) -> T:
     """Call `look` on one consistent state that `fetch` reads, and return its result."""
     queries = list(look.queries) if isinstance(look, Queries) else []
     while True:

@@ -210,7 +210,7 @@ class RpcServer:
                 del self._queries[query_id]
         return response
 
-    def _begin_each(self, batch: wire.SubmitEach) -> "asyncio.Future[bytes]":
+    def _begin_each(self, batch: wire.SubmitEach) -> asyncio.Future[bytes]:
         self._forget(batch.acknowledged)
         if self._deposed_s is not None:
             return ready_response(self._not_leading())
@@ -229,7 +229,7 @@ class RpcServer:
         return own
 
     def _finish_each(
-        self, batch_id: bytes, own: "asyncio.Future[bytes]", node: ClientConnection | None, _: object
+        self, batch_id: bytes, own: asyncio.Future[bytes], node: ClientConnection | None, _: object
     ) -> None:
         """Respond to a `SubmitEach` once all its requests have ended. The last one usually ends last."""
         futures = self._outcomes[batch_id]
@@ -276,7 +276,7 @@ class RpcServer:
                 responses.append(response)
         return self._returned(responses)
 
-    def _enqueue(self, encoded: Sequence[bytes]) -> "list[asyncio.Future[bytes]] | None":
+    def _enqueue(self, encoded: Sequence[bytes]) -> list[asyncio.Future[bytes]] | None:
         """Queue a batch's calls without a task for each, and return the futures of their responses.
 
         Return None, and do nothing, if one of them needs more: it is traced, unreadable, or was retried already.
@@ -313,10 +313,10 @@ class RpcServer:
                 answers.add_done_callback(partial(self._finish_enqueued, call.id))
         return pending
 
-    def _finish_enqueued(self, call_id: bytes, answers: "asyncio.Future[Answers]") -> None:
+    def _finish_enqueued(self, call_id: bytes, answers: asyncio.Future[Answers]) -> None:
         self._finish(call_id, self._response_of(answers))
 
-    def _response_of(self, answers: "asyncio.Future[Answers] | asyncio.Future[int]") -> bytes:
+    def _response_of(self, answers: asyncio.Future[Answers] | asyncio.Future[int]) -> bytes:
         error = answers.exception()
         return self._returned(answers.result()) if error is None else self._raised(error)
 
@@ -418,7 +418,7 @@ async def _kept_answer(answer: ReadAnswer, _: float) -> ReadAnswer:
     return answer
 
 
-def ready_response(response: bytes) -> "asyncio.Future[bytes]":
+def ready_response(response: bytes) -> asyncio.Future[bytes]:
     """Return a future that has a response already."""
     future: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
     future.set_result(response)

@@ -218,7 +218,7 @@ class Purger:
         await asyncio.wait([result], timeout=_ANSWER_S)
         return msgspec.msgpack.encode(result.result() if result.done() else _Done(is_pending=True))
 
-    async def _do_for_another(self, step: _Step, result: "asyncio.Future[_Done]") -> None:
+    async def _do_for_another(self, step: _Step, result: asyncio.Future[_Done]) -> None:
         result.set_result(await self._do(step))
         asyncio.get_running_loop().call_later(PATIENCE_S, self._running.pop, step.id)
 

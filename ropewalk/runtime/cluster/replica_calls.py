@@ -121,7 +121,7 @@ def replicas_at(member: str) -> str:
     return f"member/{member}/replicas"
 
 
-async def call(transport: RpcTransport, address: str, request: object, type_: type[T], *, deadline_s: float) -> T:
+async def call[T](transport: RpcTransport, address: str, request: object, type_: type[T], *, deadline_s: float) -> T:
     """Send a request to a handler that uses `respond`, and return its result or raise its error."""
     encoded = await transport.ask(address, msgspec.msgpack.encode(request), deadline_s=deadline_s)
     response = msgspec.msgpack.decode(encoded, type=_Response)

@@ -128,9 +128,7 @@ _UNCHECKED: Final = Risk(
 """Ignore it if an upgrade is under way."""
 
 
-def report_risks(
-    cluster: Cluster, engine: Engine, access: "AccessFolder | None", services: Sequence[Service]
-) -> None:
+def report_risks(cluster: Cluster, engine: Engine, access: AccessFolder | None, services: Sequence[Service]) -> None:
     """Have this process answer `collect_risks`."""
 
     def answer(_: bytes) -> bytes:
@@ -170,7 +168,7 @@ def _of_engine(cluster: Cluster, engine: Engine) -> Iterator[Risk]:
         yield Risk(finding.kind, finding.problem, finding.reason, finding.action)
 
 
-def _of_access(access: "AccessFolder | None") -> Iterator[Risk]:
+def _of_access(access: AccessFolder | None) -> Iterator[Risk]:
     if access is None:
         yield _NO_ACCESS
         return

@@ -42,7 +42,7 @@ class CommandScaling(msgspec.Struct, frozen=True, omit_defaults=True):
     routed_node_bounds: Mapping[int, float] = {}
     router_cost: float = 0
 
-    def routed(self) -> "CommandScaling":
+    def routed(self) -> CommandScaling:
         """Return the ratios behind a router. Where none was measured, a router is taken to gain nothing."""
         nodes = {**self.node_bounds, **self.routed_node_bounds}
         return msgspec.structs.replace(self, bounds={**self.bounds, **self.routed_bounds}, node_bounds=nodes)
@@ -77,7 +77,7 @@ class ScaleOutCosts(msgspec.Struct, frozen=True):
         """The ratios of a query of one row, or those of a small command if none was measured."""
         return self.kinds.get("query", self.kinds["one_row"])
 
-    def routed(self) -> "ScaleOutCosts":
+    def routed(self) -> ScaleOutCosts:
         """Return the ratios for calls that arrive at their leaders."""
         return ScaleOutCosts({name: kind.routed() for name, kind in self.kinds.items()}, self.spanning_cost)
 

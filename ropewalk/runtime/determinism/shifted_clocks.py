@@ -93,7 +93,7 @@ def _of_seconds(name: str) -> Callable[..., Any]:
     return lambda seconds=None: _TIME[name](_time() if seconds is None else seconds)
 
 
-def _shifted(name: str) -> "classmethod[Any, ..., Any]":
+def _shifted(name: str) -> classmethod[Any, ..., Any]:
     def read(cls: type, *arguments: Any, **named: Any) -> Any:
         moment = _DATETIME[name](cls, *arguments, **named)
         return moment + timedelta(seconds=_SHIFT.seconds) if _SHIFT.seconds else moment
@@ -117,7 +117,7 @@ _OF_TIME: Final[dict[str, Callable[..., Any]]] = {
     "asctime": lambda moment=None: _TIME["asctime"](moment or _TIME["localtime"](_time())),
     "strftime": lambda form, moment=None: _TIME["strftime"](form, moment or _TIME["localtime"](_time())),
 }
-_OF_DATES: Final[dict[str, "classmethod[Any, ..., Any]"]] = {
+_OF_DATES: Final[dict[str, classmethod[Any, ..., Any]]] = {
     "now": _shifted("now"),
     "utcnow": _shifted("utcnow"),
     "today": classmethod(_today),

@@ -147,7 +147,7 @@ async def share_node(
     *,
     wait_s: float,
     code: Sequence[object],
-    access: "AccessFolder | None",
+    access: AccessFolder | None,
 ) -> AsyncIterator[Node]:
     """Do as `open_shared_node` does, with an `opener` that this process calls whenever it takes the lead.
 
@@ -216,7 +216,7 @@ class SharedNode(Node):
         return self.partitions is not self._forwarded
 
     @property
-    def apps(self) -> list["SharedNode"]:
+    def apps(self) -> list[SharedNode]:
         """The companions that are apps. They too adopt their data's number of partitions, and may be split."""
         return [each for each in self._shared.values() if is_app(each.service)]
 
@@ -304,7 +304,7 @@ class _Worker:
         opener: Opener,
         *,
         wait_s: float,
-        access: "AccessFolder | None",
+        access: AccessFolder | None,
     ) -> None:
         self._program = program
         self._opener = opener

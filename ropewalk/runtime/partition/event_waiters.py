@@ -23,7 +23,7 @@ from ropewalk.errors import NotAccepted, RopewalkError
 class LocalEventWatch:
     """A subscription to one subject's events on a local partition, from the moment it was opened."""
 
-    def __init__(self, listeners: "EventWaiters") -> None:
+    def __init__(self, listeners: EventWaiters) -> None:
         self._listeners = listeners
         self._events: asyncio.Queue[tuple[NumberedEvent, Position] | RopewalkError] = asyncio.Queue()
         self.position = START

@@ -510,7 +510,7 @@ class PartitionLifecycle:
                 timer.cancel()
                 ended.set()
 
-    async def _take_lead(self, asked: "asyncio.Future[None]") -> None:
+    async def _take_lead(self, asked: asyncio.Future[None]) -> None:
         """Try to open a term. On failure, keep following unless a record was only partly applied.
 
         Two followers of a leaderless partition may try at once. The first wins, and the other yields.

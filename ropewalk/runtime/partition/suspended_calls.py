@@ -90,7 +90,7 @@ def _divided(call: Call) -> list[Call]:
         for each in call.requests
     ]
 
-    def answer(gathered: "asyncio.Future[list[Answers | BaseException]]") -> None:
+    def answer(gathered: asyncio.Future[list[Answers | BaseException]]) -> None:
         answers = [each for each in gathered.result() if isinstance(each, Answers)]
         errors = [each for each in gathered.result() if isinstance(each, RopewalkError)]
         if len(answers) == len(parts):

@@ -35,7 +35,7 @@ class AttachableFeature(Protocol[P]):
         ...
 
 
-def attachable(feature: Callable[Concatenate[Service, P], Service]) -> AttachableFeature[P]:
+def attachable[**P](feature: Callable[Concatenate[Service, P], Service]) -> AttachableFeature[P]:
     """Decorate a feature that works for apps too."""
 
     @wraps(feature)

@@ -95,7 +95,7 @@ class ReplicaSet:
         bounds: Bounds,
         now_ns: Callable[[], int],
         accept_replay: bool,
-        opinions: Mapping[str, "DeterminismChecker"],
+        opinions: Mapping[str, DeterminismChecker],
         prepare_lead: Callable[[LocalPartition], Awaitable[bool]],
         before_writing: Callable[[], Awaitable[None]],
         worker: Worker | None = None,

@@ -14,7 +14,7 @@ Checked by: tests/runtime/service/test_extensions.py
 
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
-from typing import Any, Final, Generic, NamedTuple, TypeVar, cast
+from typing import Any, Final, NamedTuple, cast
 
 import msgspec
 
@@ -22,8 +22,6 @@ from ropewalk.errors import invalid
 from ropewalk.runtime.service.handles import ReadDecided
 from ropewalk.runtime.service.operations import Operation
 from ropewalk.runtime.service.service import Companion, Service
-
-T = TypeVar("T")
 
 _FIELDS: Final = frozenset({"sagas", "plan"})
 """The extension keys that are stored in `Service` fields of the same name, since the constructor takes them."""
@@ -36,7 +34,7 @@ class Extension(NamedTuple):
     value: object
 
 
-class ExtensionKey(Generic[T]):
+class ExtensionKey[T]:
     """A typed key under which a feature attaches a value to services.
 
     Prefix its name with your package's name.

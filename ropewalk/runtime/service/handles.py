@@ -258,7 +258,7 @@ class ReadDecided(Protocol):
         partition: PartitionHandle,
         query: bytes,
         *,
-        coordinators: Sequence["ServiceHandle"],
+        coordinators: Sequence[ServiceHandle],
         deadline_s: float,
     ) -> ReadAnswer:
         """Answer an encoded query once the partition has applied every relevant decision of `coordinators`."""
@@ -361,7 +361,7 @@ class ServiceHandle(Protocol):
         ...
 
     @property
-    def companions(self) -> Mapping[str, "ServiceHandle"]:
+    def companions(self) -> Mapping[str, ServiceHandle]:
         """The service's companions, which run on the same nodes, by name."""
         ...
 

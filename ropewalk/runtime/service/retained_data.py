@@ -33,7 +33,7 @@ class RetainedData(msgspec.Struct, frozen=True):
     removed_by: str | None = None
 
     @classmethod
-    def expiring(cls, kind: str, count: int, until_ns: int) -> "RetainedData":
+    def expiring(cls, kind: str, count: int, until_ns: int) -> RetainedData:
         """Return items that timers delete, with their time rounded up."""
         return cls(kind, count, utc(until_ns + _S - 1))
 

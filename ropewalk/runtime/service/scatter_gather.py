@@ -16,7 +16,7 @@ Checked by: tests/runtime/service/test_scatter_gather.py
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import reduce
-from typing import Final, TypeVar
+from typing import Final
 
 from ropewalk.core.codec import decode_value, encode_message
 from ropewalk.core.limits import KEYS_PAGE_MAX
@@ -26,8 +26,6 @@ from ropewalk.errors import Rejected
 from ropewalk.host.tasks import open_tasks
 from ropewalk.runtime.service.handles import Keys, PartitionHandle, ServiceHandle
 from ropewalk.storage.ports.read_levels import ANY_STALENESS, ReadLevel
-
-T = TypeVar("T")
 
 _GLANCE_S: Final = 2.0
 """Deadline of `ask_all_stale` for each partition. It is short, because a person is waiting."""
@@ -39,14 +37,14 @@ async def active_partitions(service: ServiceHandle) -> Sequence[PartitionHandle]
     return service.partitions[: count_of(service.partitioning)]
 
 
-async def ask_each(partitions: Sequence[PartitionHandle], ask: Callable[[int], Awaitable[T]]) -> list[T]:
+async def ask_each[T](partitions: Sequence[PartitionHandle], ask: Callable[[int], Awaitable[T]]) -> list[T]:
     """Call `ask` for all partitions concurrently, and return the results in partition order."""
     async with open_tasks() as tasks:
         asked = [tasks.create_task(_awaited(ask(number))) for number in range(len(partitions))]
     return [task.result() for task in asked]
 
 
-async def ask_all(
+async def ask_all[T](
     partitions: Sequence[PartitionHandle], ask: Callable[[int], Awaitable[tuple[T, VectorClock]]]
 ) -> tuple[list[T], VectorClock]:
     """Call `ask` for all partitions concurrently, and return the results with their merged consistency token."""
@@ -54,7 +52,7 @@ async def ask_all(
     return [answer for answer, _ in told], merge_tokens(token for _, token in told)
 
 
-async def ask_all_stale(partitions: Sequence[PartitionHandle], query: object, answer: type[T]) -> list[T]:
+async def ask_all_stale[T](partitions: Sequence[PartitionHandle], query: object, answer: type[T]) -> list[T]:
     """Run a query on all partitions, allowing any staleness. Meant for figures shown to people."""
     encoded = encode_message(query)
     told = await ask_each(
@@ -87,5 +85,5 @@ def merge_tokens(tokens: Iterable[VectorClock]) -> VectorClock:
     return reduce(VectorClock.merged, tokens, VectorClock())
 
 
-async def _awaited(asked: Awaitable[T]) -> T:
+async def _awaited[T](asked: Awaitable[T]) -> T:
     return await asked

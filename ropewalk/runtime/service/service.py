@@ -54,7 +54,7 @@ class Companion(msgspec.Struct, frozen=True):
     partition runs it. `on_every_node` is called alike, but on all nodes, and is cancelled while they still serve.
     """
 
-    service: "Service"
+    service: Service
     follow: Callable[[Any, Any], Coroutine[Any, Any, None]] = _nothing
     on_every_node: Callable[[Any, Any], Coroutine[Any, Any, None]] | None = None
 
@@ -143,7 +143,7 @@ class Service(msgspec.Struct, frozen=True):
         rewound: Callable[[V, int], V] | None = None,
         holds_timers_from: int | None = None,
         needs: Permission | Mapping[type, Permission] | None = None,
-    ) -> "Service":
+    ) -> Service:
         """Create a service from a pure `apply` function: see `ropewalk.core.keyed`.
 
         - `key` returns a message's key. Without it, everything is in one partition.
@@ -272,7 +272,7 @@ class Service(msgspec.Struct, frozen=True):
         """Return the log name of the partition that holds `key`."""
         return log_name(self.name, self.partition_of(key))
 
-    def together(self) -> Iterator["Service"]:
+    def together(self) -> Iterator[Service]:
         """Yield this service and all its companions, recursively."""
         yield self
         for each in self.followers:

@@ -109,7 +109,7 @@ class _OpenFile:
 class _FileReader:
     """One reader of an open file."""
 
-    def __init__(self, file: _OpenFile, blobs: "FileBlobs", *, follows: bool = False) -> None:
+    def __init__(self, file: _OpenFile, blobs: FileBlobs, *, follows: bool = False) -> None:
         self._file: _OpenFile | None = file
         self._follows = follows
         self._blobs = blobs
@@ -173,7 +173,7 @@ class _FileReader:
 class _FileWriter(BlobWriter):
     """A writer to a temporary file, which is renamed to the blob's address when complete."""
 
-    def __init__(self, blobs: "FileBlobs", path: Path, descriptor: int, expected: BlobRef | None) -> None:
+    def __init__(self, blobs: FileBlobs, path: Path, descriptor: int, expected: BlobRef | None) -> None:
         self._blobs = blobs
         self._path = path
         self._expected = expected

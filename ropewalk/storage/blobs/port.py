@@ -81,7 +81,7 @@ class BlobHasher:
         """Return the blob reference of the content hashed so far."""
         return BlobRef(self._whole.hexdigest(), self.size, self._pieces + self._piece.digest())
 
-    def copy(self) -> "BlobHasher":
+    def copy(self) -> BlobHasher:
         """Return an independent copy of the hasher."""
         other = BlobHasher()
         other.size, other._pieces = self.size, self._pieces

@@ -107,7 +107,7 @@ class CacheServer:
             connected.set()
             await asyncio.sleep(AWAY_S)
 
-    async def _use(self, connection: "_Connection", connected: asyncio.Event) -> None:
+    async def _use(self, connection: _Connection, connected: asyncio.Event) -> None:
         """Probe the server, then use the connection until it ends. A hung server still accepts connections."""
         await connection.ask(self._dialect.get(hashed_key("")))
         if connection.is_over:
@@ -117,7 +117,7 @@ class CacheServer:
         self._log.back()
         await connection.ended.wait()
 
-    async def _connect(self) -> "_Connection":
+    async def _connect(self) -> _Connection:
         async with asyncio.timeout(AWAY_S):
             protocol = await open_connection(
                 lambda: _Connection(self._dialect, self._wait_s, self._log.refused), *self._place
@@ -186,7 +186,7 @@ class _Connection(asyncio.Protocol):
         if not self.is_over and self._transport.get_write_buffer_size() < UNSENT_BYTES_MAX:
             self._send(request, None)
 
-    def _send(self, request: bytes, answer: "asyncio.Future[bytes | None] | None") -> None:
+    def _send(self, request: bytes, answer: asyncio.Future[bytes | None] | None) -> None:
         self._asked.append((self._loop.time(), answer))
         self._transport.write(request)
         if self._timer is None:

@@ -56,7 +56,7 @@ async def open_cache(url: str = MEMORY, *, wait_s: float = WAIT_S) -> AsyncItera
         yield server
 
 
-def _server_at(url: str, *, wait_s: float) -> "CacheServer | RedisCache":
+def _server_at(url: str, *, wait_s: float) -> CacheServer | RedisCache:
     address = None
     with suppress(ValueError):
         parts = split_servers_url(url) if "+" in url.partition(":")[0] else urlsplit(url)

@@ -18,14 +18,12 @@ from functools import reduce
 from hashlib import sha256
 from itertools import islice
 from types import GenericAlias
-from typing import Generic, TypeVar, cast
+from typing import cast
 
 import msgspec
 
 from ropewalk.core.codec import encode_value
 from ropewalk.storage.ports.segment_store import SegmentStore
-
-E = TypeVar("E", bound=msgspec.Struct)
 
 Subject = tuple[str, ...]
 """The subject of an entry. A tuple of only empty strings means no subject."""
@@ -50,7 +48,7 @@ def seal_of(entries: Iterable[msgspec.Struct], *, behind: str = "") -> str:
     return reduce(_sealed, entries, bytes.fromhex(behind)).hex()
 
 
-class Journal(Generic[E]):
+class Journal[E: msgspec.Struct]:
     """The audit journal of one partition. Entries are numbered from 0.
 
     `subject` returns an entry's subject, and `moment` its time and number, which must ascend. Entries are stored in

@@ -221,7 +221,7 @@ class History:
         self.last, parts = (0, []) if saved is None else msgspec.msgpack.decode(saved, type=tuple[int, list[_Part]])
         self._set_parts(parts)
 
-    def copy_blobs(self, source: "History") -> None:
+    def copy_blobs(self, source: History) -> None:
         """Copy this history's blobs from the segment store of `source`."""
         for name in self.blobs:
             self._shelf.put(name, source._shelf.get(name))

@@ -73,7 +73,7 @@ class ServiceRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     positions: Mapping[int, int] = {}
     stamp: int = 0
 
-    def held(self, hold: Hold) -> "ServiceRecord":
+    def held(self, hold: Hold) -> ServiceRecord:
         """Return the record of a copy of this data."""
         return ServiceRecord(replace(self.identity, branch=new_id()), hold, claims=self.claims)
 
@@ -88,16 +88,16 @@ class DataRecord(msgspec.Struct, frozen=True, omit_defaults=True):
         """Return the records of those of the named services that it has."""
         return [each for name, each in self.services.items() if name in names]
 
-    def changing(self, names: Collection[str], change: Callable[[ServiceRecord], ServiceRecord]) -> "DataRecord":
+    def changing(self, names: Collection[str], change: Callable[[ServiceRecord], ServiceRecord]) -> DataRecord:
         """Return the record with a change to those of the named services that it has."""
         services = {name: change(each) if name in names else each for name, each in self.services.items()}
         return replace(self, services=services)
 
-    def without(self, names: Collection[str]) -> "DataRecord":
+    def without(self, names: Collection[str]) -> DataRecord:
         """Return the record without the named services, whose data is lost."""
         return replace(self, services={name: each for name, each in self.services.items() if name not in names})
 
-    def including(self, names: Collection[str]) -> "DataRecord":
+    def including(self, names: Collection[str]) -> DataRecord:
         """Return the record with a new identity for each of the named services that has none."""
         added = {name: ServiceRecord(DataIdentity(new_id())) for name in names if name not in self.services}
         return replace(self, services={**self.services, **added})

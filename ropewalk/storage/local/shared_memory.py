@@ -39,7 +39,7 @@ class SharedMemory:
         self.identity_register = MemoryRegister()
         self.numbers = count(1)
 
-    def engine(self) -> "SharedMemoryEngine":
+    def engine(self) -> SharedMemoryEngine:
         """Return a new engine, which stands for another process."""
         return SharedMemoryEngine(self)
 

@@ -622,5 +622,5 @@ class PersistentClient(Client):
                 self._transport.write(sub_cmd(subscription.subject, subscription.queue, sid))
 
 
-def _time_out(response: "asyncio.Future[Msg]") -> None:
+def _time_out(response: asyncio.Future[Msg]) -> None:
     fail_future(response, RequestTimeout())

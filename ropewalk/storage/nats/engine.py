@@ -28,7 +28,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 from math import inf
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 from urllib.parse import parse_qsl, urlsplit
 
 import msgspec
@@ -71,7 +71,6 @@ from ropewalk.storage.transfer.snapshot_transfer import RemoteSnapshots, Snapsho
 
 LOG = logging.getLogger("ropewalk")
 
-T = TypeVar("T")
 
 _PORT: Final = 4222
 _TIMEOUT_S: Final = 2.0
@@ -478,7 +477,7 @@ class _NatsRegister:
         return await _patiently(partial(self._members.read_document, IDENTITY))
 
 
-async def _patiently(act: Callable[[], Awaitable[T]]) -> T:
+async def _patiently[T](act: Callable[[], Awaitable[T]]) -> T:
     """Retry `act` until the servers can serve it, and return its result. Raises NotAccepted on a timeout."""
     now_s = asyncio.get_running_loop().time
     began_s, too_few_since_s = now_s(), inf

@@ -68,9 +68,9 @@ class AccountReport(msgspec.Struct, frozen=True):
 
     storage: int = 0
     limits: Limits = Limits()
-    tiers: Mapping[str, "AccountReport"] = {}
+    tiers: Mapping[str, AccountReport] = {}
 
-    def tier(self, replicas: int) -> "AccountReport":
+    def tier(self, replicas: int) -> AccountReport:
         """Return the account tier that applies to streams with this number of replicas."""
         return self.tiers.get(f"R{replicas}", self)
 

@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from itertools import chain
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 import msgspec
 
@@ -21,8 +21,6 @@ from ropewalk.core.machine import Saved
 from ropewalk.errors import Damaged
 from ropewalk.host.time_slices import paced
 from ropewalk.storage.ports.segment_store import Blob, CheckedSegmentStore, SegmentStore, Sums, checks_of, open_blob
-
-T = TypeVar("T")
 
 
 class Snapshots(Protocol):
@@ -242,7 +240,7 @@ def _present(name: str, where: str) -> Iterator[None]:
         raise Damaged(f"{where} needs blob {name!r}, which is missing.") from None
 
 
-async def _in_turns(each: Iterable[T]) -> AsyncIterator[T]:
+async def _in_turns[T](each: Iterable[T]) -> AsyncIterator[T]:
     """Iterate, periodically yielding to the event loop: there may be many thousands of blobs."""
     for number, one in enumerate(each, 1):
         yield one

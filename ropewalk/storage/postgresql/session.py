@@ -147,7 +147,7 @@ class Session:
                     await prepare()
                 await self._connections.run(f"SELECT pg_notify('{self._connections.schema}', %s)", (news,))
 
-    async def _keep(self, began: "asyncio.Future[None]") -> None:
+    async def _keep(self, began: asyncio.Future[None]) -> None:
         """Maintain a session until closed, reconnecting when it is lost. Give up if the first attempt fails."""
         while not self._is_closed.is_set():
             try:
@@ -169,7 +169,7 @@ class Session:
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._is_closed.wait(), _AGAIN_S)
 
-    async def _last(self, connection: Connection, began: "asyncio.Future[None]") -> None:
+    async def _last(self, connection: Connection, began: asyncio.Future[None]) -> None:
         """Establish a session, and receive notifications for as long as the server responds."""
         # What is left of sessions that have ended goes first: this one may have the number of one of them.
         schema = self._connections.schema

@@ -195,7 +195,7 @@ def read_frames(pieces: Iterator[bytes], *, where: str) -> Iterator[Frame]:
             return
 
 
-def _read_frame(stream: "_Stream", before: bytes, where: str) -> tuple[Frame, bytes]:
+def _read_frame(stream: _Stream, before: bytes, where: str) -> tuple[Frame, bytes]:
     begin = stream.at
     length = int.from_bytes(stream.take(_LENGTH_BYTES), "little")
     digest = stream.take(len(NO_CHECKSUM))

@@ -19,7 +19,7 @@ Checked by: tests/storage/views/test_port.py, test_tables.py, tests/events/test_
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar, cast
+from typing import Any, Final, NamedTuple, Protocol, TypeVar, cast
 
 import msgspec
 
@@ -54,7 +54,7 @@ class Present(NamedTuple):
     ask: Callable[[object], Any]
 
 
-class View(msgspec.Struct, Generic[V], frozen=True):
+class View[V](msgspec.Struct, frozen=True):
     """The definition of a read model.
 
     `fold` returns the values to write for an event (None deletes a key), and must have no side effects. `begin` does
@@ -121,7 +121,7 @@ class Tables(Protocol):
         ...
 
 
-class Generation(Generic[V]):
+class Generation[V]:
     """One generation of a view, which folds events into a table."""
 
     def __init__(self, view: View[V], table: Table) -> None:
@@ -140,7 +140,7 @@ class Generation(Generic[V]):
         """The number of events that expired before they could be folded."""
         return sum(cursor.missed for cursor in self._cursors.values())
 
-    def lacks(self, older: "Generation[V]", *, lasts: Mapping[str, int]) -> int:
+    def lacks(self, older: Generation[V], *, lasts: Mapping[str, int]) -> int:
         """Return how many events the `older` generation includes that this one never will.
 
         `lasts` has the number of each log's last event.

@@ -173,7 +173,7 @@ class Sale:
                 else:
                     self.refused += 1
 
-    async def _buys(self, connections: "_Connections", number: int) -> bool:
+    async def _buys(self, connections: _Connections, number: int) -> bool:
         """Simulate one buyer, and return True if the purchase succeeds."""
         await self._ask(connections, number, "GET", f"/variants/{_SKU}")
         _, stock = await self._ask(connections, number, "GET", f"/stock/{_SKU}")
@@ -187,7 +187,7 @@ class Sale:
         return status == HTTPStatus.OK
 
     async def _ask(
-        self, connections: "_Connections", number: int, method: str, path: str, body: bytes = b""
+        self, connections: _Connections, number: int, method: str, path: str, body: bytes = b""
     ) -> tuple[int, Any]:
         """Send a request. If it fails, retry at the next entrance with the same idempotency key."""
         key = str(uuid4())

@@ -155,7 +155,7 @@ class Outside:
             return None
         return Title(name, known.lists, is_live=False, files=0, bytes=0, duration_ms=0, bytes_per_s=known.bytes_per_s)
 
-    def _note(self, name: str, title: "_Title") -> None:
+    def _note(self, name: str, title: _Title) -> None:
         self._titles.pop(name, None)
         while len(self._titles) >= OUTSIDE_FILES_MAX:
             del self._titles[next(iter(self._titles))]
@@ -168,7 +168,7 @@ class Outside:
             raise NotAccepted("This node is starting or shutting down. Use another one.", retry_after_s=1.0)
         url = self._origin.url_of(title, path, query)
 
-        async def read(start: int) -> AsyncGenerator[bytes, None]:
+        async def read(start: int) -> AsyncGenerator[bytes]:
             headers = dict(_AS_IT_IS)
             if start:
                 headers["range"] = f"bytes={start}-"

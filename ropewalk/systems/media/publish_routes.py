@@ -293,9 +293,7 @@ class Publishing:
         lists = {*command.variants.lists} - {command.path} if isinstance(command, PutVariants) else set()
         return self._arriving.has(command.title) or self._arriving_lists.has(command.title, lists.__contains__)
 
-    async def _readings(
-        self, node: ServiceHandle, title: str, path: str, http: Request
-    ) -> AsyncGenerator[_Read, None]:
+    async def _readings(self, node: ServiceHandle, title: str, path: str, http: Request) -> AsyncGenerator[_Read]:
         """Yield an uploaded playlist, cheapest form first: the end of a long recording is usually enough."""
         content = await body_of(http, bytes_max=PLAYLIST_BYTES_MAX, advice="Make longer segments.")
         uploaded, prefix = http.query_params.get(UPLOADED, ""), self._prefixes.get(f"{title}/{path}")

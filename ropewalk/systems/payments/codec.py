@@ -7,21 +7,19 @@ Logs store these bytes. Replies have no prefix byte, since the caller knows the 
 Checked by: tests/systems/payments/test_codec.py
 """
 
-from typing import Generic, TypeVar, cast
+from typing import cast
 
 import msgspec
 
 from ropewalk.core import encode_message, refusals
 from ropewalk.errors import Rejected
 
-T = TypeVar("T")
-
 
 class Refused(refusals.Refused, frozen=True, tag="Refused", tag_field="reply"):
     """The reply to a refused payments command, tagged by the field `reply`."""
 
 
-class Coding(Generic[T]):
+class Coding[T]:
     """A codec for a union of structs. Errors refer to it by `name`, such as `a query about cards`."""
 
     def __init__(self, part: bytes, union: object, *, name: str) -> None:

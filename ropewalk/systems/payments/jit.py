@@ -24,15 +24,12 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final, ParamSpec, TypeVar
+from typing import Any, Final
 
 import numpy as np
 
 from ropewalk.core import checksum
 from ropewalk.extras import NUMBA_VERSIONS
-
-P = ParamSpec("P")
-R = TypeVar("R")
 
 LEDGER: Final = Path(__file__).with_name("ledger")
 KEPT_MAX: Final = 8
@@ -75,7 +72,7 @@ _numba: Final = _import_numba()
 USES_NUMBA: Final = _numba is not None
 
 
-def compiled(function: Callable[P, R]) -> Callable[P, R]:
+def compiled[**P, R](function: Callable[P, R]) -> Callable[P, R]:
     """Decorate a function that is called from Python, so that Numba compiles it on its first call.
 
     It can't allocate arrays, because reference counting, which took most of the time, is turned off.
@@ -90,7 +87,7 @@ def compiled(function: Callable[P, R]) -> Callable[P, R]:
     return wrapper
 
 
-def inlined(function: Callable[P, R]) -> Callable[P, R]:
+def inlined[**P, R](function: Callable[P, R]) -> Callable[P, R]:
     """Mark a function for inlining into compiled callers. Called from Python, it stays plain Python."""
     if not USES_NUMBA:
         return function

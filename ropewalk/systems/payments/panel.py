@@ -5,7 +5,7 @@ Checked by: tests/console/test_systems.py
 
 from collections import Counter
 from collections.abc import Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from ropewalk.console import pluralize
 from ropewalk.core import ROWS_MAX, Page, Paged
@@ -19,8 +19,6 @@ from ropewalk.systems.payments.processing.messages import GetProgress
 from ropewalk.systems.payments.processing.schedule import return_due
 from ropewalk.systems.payments.processing.views import InstitutionView, WindowView
 from ropewalk.systems.payments.routes.ach import GET_PROGRESS, LIST_HELD_FILES, LIST_INSTITUTIONS, LIST_WINDOWS
-
-R = TypeVar("R")
 
 PRIVATE: Final = frozenset({"account", "individual_id", "individual_name", "card", "pan", "iban"})
 """The event fields that hold personal or account data."""
@@ -107,7 +105,7 @@ def _amount(cents: int | None) -> str:
     return "no limit" if cents is None else f"{'-' if cents < 0 else ''}{dollars(abs(cents))}"
 
 
-async def _rows(service: ServiceHandle, offer: Endpoint[Paged, Page[R]], *, after: str | None = None) -> list[R]:
+async def _rows[R](service: ServiceHandle, offer: Endpoint[Paged, Page[R]], *, after: str | None = None) -> list[R]:
     """Fetch all pages of a list endpoint, up to `_PAGES_MAX`."""
     rows: list[R] = []
     client, asked = ServiceClient(service), Paged(after=after, limit=ROWS_MAX)

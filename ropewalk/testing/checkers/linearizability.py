@@ -12,18 +12,14 @@ Checked by: tests/testing/checkers/test_linearizability.py, tests/testing/canari
 
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from math import inf
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import msgspec
-
-C = TypeVar("C")
-A = TypeVar("A")
-S = TypeVar("S", bound=Hashable)
 
 PLACES_MAX: Final = 1_000_000
 
 
-class Operation(msgspec.Struct, Generic[C, A], frozen=True):
+class Operation[C, A](msgspec.Struct, frozen=True):
     """A client's command and response, with their times. If `answered_s` is None, the outcome is unknown."""
 
     command: C
@@ -73,7 +69,7 @@ class _Place(NamedTuple):
     state: Any
 
 
-def check_linearizable(
+def check_linearizable[C, A, S: Hashable](
     history: Sequence[Operation[C, A]],
     start: S,
     follow: Callable[[S, C, A | None], S | None],
@@ -115,7 +111,7 @@ def check_linearizable(
     return Holds(path)
 
 
-class _Search(Generic[C, A, S]):
+class _Search[C, A, S: Hashable]:
     """The operations of a history, and which of them may come next."""
 
     def __init__(self, history: Sequence[Operation[C, A]], follow: Callable[[S, C, A | None], S | None]) -> None:

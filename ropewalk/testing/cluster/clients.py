@@ -43,7 +43,7 @@ class Runs(Protocol):
         ...
 
 
-async def run_here(coroutine: Coroutine[Any, Any, T]) -> T:
+async def run_here[T](coroutine: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine in this task."""
     return await coroutine
 

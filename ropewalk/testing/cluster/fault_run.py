@@ -21,7 +21,7 @@ from collections.abc import Callable, Collection, Coroutine, Iterator, Mapping, 
 from contextlib import suppress
 from itertools import cycle, islice
 from random import Random
-from typing import Any, Final, NamedTuple, Protocol, TypeVar, runtime_checkable
+from typing import Any, Final, NamedTuple, Protocol, runtime_checkable
 from urllib.parse import quote
 
 import httpx
@@ -60,8 +60,6 @@ from ropewalk.testing.simulation.instrumentation import shown
 from ropewalk.testing.simulation.subscribers import Subscribers, subscriptions_among
 from ropewalk.testing.verdict import Passed, Violation
 from ropewalk.testing.workload import Asked, Cut
-
-T = TypeVar("T")
 
 CLIENTS: Final = 8
 
@@ -298,7 +296,7 @@ async def _cancel_if(stopped: asyncio.Event, task: asyncio.Task[None]) -> None:
     task.cancel()
 
 
-async def _here(function: Callable[..., T], *args: object, **options: object) -> T:
+async def _here[T](function: Callable[..., T], *args: object, **options: object) -> T:
     """Call a function directly, as a stand-in for `asyncio.to_thread` in simulations."""
     return function(*args, **options)
 

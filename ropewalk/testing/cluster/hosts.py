@@ -240,7 +240,7 @@ def shares_of(apart_ms: Sequence[float]) -> Sequence[float]:
     )
 
 
-def _lay(delays_ms: Sequence[float]) -> "subprocess.Popen[str]":
+def _lay(delays_ms: Sequence[float]) -> subprocess.Popen[str]:
     """Start the process that simulates a delayed link for each host, and return it.
 
     It links `port0` to `host0`, and so on, until its input is closed. Raises NotAccepted if the system has no tap

@@ -155,7 +155,7 @@ class _Log:
 class _RpcTransport:
     """One node's view of the simulated RPC transport. The first response wins."""
 
-    def __init__(self, cluster: "SimulatedCluster", node: int) -> None:
+    def __init__(self, cluster: SimulatedCluster, node: int) -> None:
         self._cluster = cluster
         self._node = node
 
@@ -215,7 +215,7 @@ class _RpcTransport:
 class _Engine:
     """One node's engine, whose data survives restarts of the node."""
 
-    def __init__(self, cluster: "SimulatedCluster", node: int) -> None:
+    def __init__(self, cluster: SimulatedCluster, node: int) -> None:
         self.member = f"node-{node}"
         self.switchboard: RpcTransport = _RpcTransport(cluster, node)
         self._own = cluster.shared.engine()
@@ -261,7 +261,7 @@ class _PlacingEngine(_Engine):
 class _Host:
     """A simulated computer. `node` is None while its node is not running."""
 
-    def __init__(self, cluster: "SimulatedCluster", number: int, engine: type[_Engine]) -> None:
+    def __init__(self, cluster: SimulatedCluster, number: int, engine: type[_Engine]) -> None:
         self.number = number
         self.engine = engine(cluster, number)
         self.node: Node | None = None
@@ -317,11 +317,11 @@ class SimulatedCluster(Harness):
             await self._end(self._begin(kind, host))
         await self.recovered()
 
-    def _begin(self, kind: str, host: _Host) -> "End":
+    def _begin(self, kind: str, host: _Host) -> End:
         self.note(f"{kind} node-{host.number}")
         return _HARMS[kind](self, host, self.random)
 
-    async def _end(self, end: "End") -> None:
+    async def _end(self, end: End) -> None:
         await asyncio.sleep(self.random.random() * self.random.choice(_LASTS_S))
         await end()
         self.note("the fault is over")

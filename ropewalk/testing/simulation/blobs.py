@@ -194,7 +194,7 @@ class _Site:
     def say_complete(self, is_true: bool) -> None:
         self.is_complete = is_true
 
-    def _known(self) -> list["_Site"]:
+    def _known(self) -> list[_Site]:
         """Return the nodes that this node believes to be up. Its view lags by `_NOTICED_S`."""
         now_s = self._simulation.now_s()
         return [

@@ -148,7 +148,7 @@ class _Call(msgspec.Struct, frozen=True):
 class _Node:
     """A replica, which leads while it has a `term`."""
 
-    def __init__(self, simulation: "AttemptSimulation") -> None:
+    def __init__(self, simulation: AttemptSimulation) -> None:
         self._simulation, code = simulation, simulation.app.code
         self.machine = AppMachine(code, OrderedStore(), PartitionId(code.name), now_ns=lambda: simulation.time_ns)
         self.partition = Partition(self.machine)

@@ -228,7 +228,7 @@ class _Site:
         return virtual_loop().now_ns() + self._skew_ns
 
     @asynccontextmanager
-    async def _open_line(self, peer: str) -> AsyncIterator["_Line"]:
+    async def _open_line(self, peer: str) -> AsyncIterator[_Line]:
         yield _Line(self._simulation, self.name, peer)
 
 

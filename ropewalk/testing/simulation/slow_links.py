@@ -56,7 +56,7 @@ class SlowFailoverLog(FailoverLog):
 
     has_damaged = False
 
-    def __init__(self, pair: "StreamPair", owner: int, random: Random, odds: Odds, *, spawn: Spawn) -> None:
+    def __init__(self, pair: StreamPair, owner: int, random: Random, odds: Odds, *, spawn: Spawn) -> None:
         first, second = self._views = [SlowLog(each, random, odds, spawn=spawn) for each in pair.streams]
         super().__init__((first, second), release=partial(pair.release, owner), suspect_s=_SUSPECT_S)
         self.odds = odds

@@ -113,7 +113,7 @@ class Subscribers:
         self._partitions = partitions
         self._is_calm = is_calm
 
-    def operate(self, ways: Transport, random: Random) -> "Iterator[Any]":
+    def operate(self, ways: Transport, random: Random) -> Iterator[Any]:
         """Yield the event forwarders' coroutines. Unless the run is calm, they keep being killed and restarted."""
         if self._is_calm:
             yield from self.follow(ways)
@@ -123,12 +123,12 @@ class Subscribers:
             yield self._operate(subscription, ways, random)
             yield self._operate(subscription, ways, random)
 
-    def follow(self, ways: Transport) -> "Iterator[Any]":
+    def follow(self, ways: Transport) -> Iterator[Any]:
         """Yield one event forwarder per subscription, which runs until it is cancelled."""
         for subscription in self._subscriptions:
             yield self._follow(subscription, ways, lives_s=None)
 
-    def heard(self, log: str, reading: LogReplay) -> "Iterator[tuple[str, Mapping[str, Envelope | None]]]":
+    def heard(self, log: str, reading: LogReplay) -> Iterator[tuple[str, Mapping[str, Envelope | None]]]:
         """Yield the events of a log's last replayed record, as subscribers should receive them.
 
         Each is its sender's name, and a mapping from each subscriber partition to an envelope or None.

@@ -87,14 +87,14 @@ def run_app(app: App, seed: int, *, shortens_warning: bool = False) -> Passed | 
     )
 
 
-def _played(app: App, seed: int, steps: Sequence[_Step] | None, *, invents: bool) -> "_Run":
+def _played(app: App, seed: int, steps: Sequence[_Step] | None, *, invents: bool) -> _Run:
     """Take these steps, or else random ones, until one shows a mistake."""
     with _running(app, seed, invents=invents) as run:
         all(map(run.take, _steps(app, run, Random(seed)) if steps is None else steps))
     return run
 
 
-def _shortened(app: App, seed: int, run: "_Run") -> "_Run":
+def _shortened(app: App, seed: int, run: _Run) -> _Run:
     found = run
 
     def breaks(fewer: Sequence[_Step]) -> bool:
@@ -151,7 +151,7 @@ def unchecked_handlers(app: App) -> list[str]:
     return [name for name in foreign_handlers(app.code) if app.code.commands[name].is_internal]
 
 
-def _steps(app: App, run: "_Run", random: Random) -> Iterator[_Step]:
+def _steps(app: App, run: _Run, random: Random) -> Iterator[_Step]:
     """Yield steps that fit the state, each after the one before was taken."""
     generator, functions = CallGenerator(app.code, random), simulated_functions(app)
     # Each run favours other functions, and so reaches states that an even mix rarely does.

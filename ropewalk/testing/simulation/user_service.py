@@ -16,7 +16,7 @@ Checked by: tests/testing/simulation/test_user_service.py
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import groupby
 from random import Random
-from typing import Final, TypeVar
+from typing import Final
 
 from ropewalk.coordination.sagas.messages import ListSagas, ListTasks
 from ropewalk.coordination.sagas.state import State
@@ -38,8 +38,6 @@ from ropewalk.testing.simulation.multi_partition import Simulation
 from ropewalk.testing.simulation.subscribers import subscriptions_among
 from ropewalk.testing.verdict import Passed, Violation
 from ropewalk.testing.workload import Asked, Course, Cut
-
-T = TypeVar("T")
 
 COURSE: Final = Course(clients=4, requests_each=15)
 RUNS_MAX: Final = 200
@@ -74,7 +72,7 @@ def run_own(service: Service, seed: int, *, command_of: CommandOf | None = None)
     return Violation(seed, finding.happened, verdict.trace, finding.expected, list(_story(lines)))
 
 
-def shortest(asks: Sequence[T], breaks: Callable[[Sequence[T]], bool]) -> Sequence[T]:
+def shortest[T](asks: Sequence[T], breaks: Callable[[Sequence[T]], bool]) -> Sequence[T]:
     """Shrink a failing list of requests while it still `breaks`: halves first, single requests last."""
     if not breaks(asks):
         return asks

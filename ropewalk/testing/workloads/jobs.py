@@ -71,7 +71,7 @@ def run_jobs(seed: int) -> Passed | Violation:
 class _Queue:
     """The queue's partition: a machine, its snapshot, and the records since then."""
 
-    def __init__(self, run: "_Jobs") -> None:
+    def __init__(self, run: _Jobs) -> None:
         self._run, self._machine = run, JobMachine("jobs", OrderedStore())
         self._snapshot = self._machine.save().parts
         self._log: list[Batch] = []
@@ -131,7 +131,7 @@ class _Queue:
 class _Host:
     """One life of a worker's process. It is the worker's client of the queue, and runs its jobs."""
 
-    def __init__(self, run: "_Jobs", name: str) -> None:
+    def __init__(self, run: _Jobs, name: str) -> None:
         self._run, self.name = run, name
         self.thaws_s, self.reconnects_s, self.is_dead = 0.0, 0.0, False
         self.must_stop = asyncio.Event()

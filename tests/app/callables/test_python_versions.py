@@ -79,7 +79,7 @@ def test_the_stored_name_of_a_union_is_the_same_on_every_python() -> None:
 
 
 def test_a_parameter_that_a_decorator_supplies_may_have_an_undefined_type() -> None:
-    def double(session: "OnlyForTypeCheckers", number: int) -> int:  # noqa: F821
+    def double(session: "OnlyForTypeCheckers", number: int) -> int:  # noqa: F821, UP037
         return 2 * number
 
     @wraps(double)

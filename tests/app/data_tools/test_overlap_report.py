@@ -93,7 +93,7 @@ def test_stored_checksums_of_commands_stay_readable():
 
 @dataclass
 class Tree:
-    children: list["Tree"]
+    children: list["Tree"]  # noqa: UP037
 
 
 def taking(kind):

@@ -97,7 +97,7 @@ class Colour(enum.Enum):
 class Line(pydantic.BaseModel):
     sku: Annotated[str, pydantic.Field(pattern=r"^[A-Z]{2}-\d{3}$")]
     price: Annotated[Decimal, pydantic.Field(gt=0, decimal_places=2)]
-    parts: list["Line"] = []
+    parts: list["Line"] = []  # noqa: UP037
 
 
 def test_arguments_are_made_for_every_kind_of_type():

@@ -44,7 +44,7 @@ class Cash(msgspec.Struct, tag=True):
 @dataclass
 class Tree:
     weight: Decimal
-    left: Optional["Tree"] = None  # noqa: UP045 - a quoted name has no `|`
+    left: Optional["Tree"] = None  # noqa: UP037, UP045
 
 
 NOON = datetime(2027, 1, 5, 12, 0, 0, 5, tzinfo=UTC)

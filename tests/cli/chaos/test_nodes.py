@@ -25,7 +25,7 @@ from tests.requirements import require_namespaces
 from tests.runtime.service.test_handles import Add
 
 
-def prove(service: str, *options: str) -> "subprocess.CompletedProcess[str]":
+def prove(service: str, *options: str) -> subprocess.CompletedProcess[str]:
     command = [sys.executable, "-m", "ropewalk", "prove", service, "--nodes", "3", "--json", *options]
     return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
 

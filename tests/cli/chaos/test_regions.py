@@ -12,7 +12,7 @@ from tests.requirements import require_namespaces
 APART_MS = [30, 60, 80]
 
 
-def prove(*options: str) -> "subprocess.CompletedProcess[str]":
+def prove(*options: str) -> subprocess.CompletedProcess[str]:
     command = [sys.executable, "-m", "ropewalk", "prove", "payments", "--nodes", "3", *options]
     return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
 

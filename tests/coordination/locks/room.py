@@ -16,7 +16,7 @@ from ropewalk.core.partitioning import PartitionId
 
 T = TypeVar("T")
 
-_REPLIES: "msgspec.msgpack.Decoder[Reply]" = msgspec.msgpack.Decoder(Reply)  # type: ignore[arg-type]
+_REPLIES: msgspec.msgpack.Decoder[Reply] = msgspec.msgpack.Decoder(Reply)  # type: ignore[arg-type]
 MS = 1_000_000
 
 

@@ -16,7 +16,7 @@ from tests import patient_httpx as httpx
 T = TypeVar("T")
 
 
-def in_virtual_time(main: Callable[[Node, Coordination], Coroutine[Any, Any, T]]) -> T:
+def in_virtual_time[T](main: Callable[[Node, Coordination], Coroutine[Any, Any, T]]) -> T:
     """Run a test over a node in this program: a minute passes at once."""
 
     async def run() -> T:

@@ -141,7 +141,7 @@ def test_a_lease_is_taken_renewed_and_ended(service: Running) -> None:
 
 
 @contextmanager
-def holding(service: Running, name: str) -> Iterator["subprocess.Popen[str]"]:
+def holding(service: Running, name: str) -> Iterator[subprocess.Popen[str]]:
     """`ropewalk coordination lock` with a command that runs until its input ends, once it runs."""
     program = "import sys; print('runs', flush=True); sys.stdin.read()"
     command = [

@@ -94,7 +94,7 @@ def test_a_watch_tells_what_changes_while_it_reads(monkeypatch: pytest.MonkeyPat
             await config.set(name, "old")
         read = watches.paged
 
-        async def read_and_changed(*asked: Any) -> AsyncGenerator[Any, None]:
+        async def read_and_changed(*asked: Any) -> AsyncGenerator[Any]:
             async for each in read(*asked):
                 yield each
                 for name in ("app/a", "app/b"):
@@ -119,7 +119,7 @@ def test_a_watch_tells_what_changes_while_it_reads(monkeypatch: pytest.MonkeyPat
 Told = list[tuple[str, str, str | None, int]]
 
 
-async def told(changes: AsyncGenerator[Change, None], count: int) -> Told:
+async def told(changes: AsyncGenerator[Change], count: int) -> Told:
     """The next changes, in short."""
     seen = [await anext(changes) for _ in range(count)]
     return [(each.what, each.name, each.value, each.version) for each in seen]

@@ -19,7 +19,7 @@ from tests.waiting import until_sync
 class Receiver(BaseHTTPRequestHandler):
     """Takes what comes while `status` says so."""
 
-    got: ClassVar["Queue[tuple[dict[str, str], bytes]]"] = Queue()
+    got: ClassVar[Queue[tuple[dict[str, str], bytes]]] = Queue()
     status: ClassVar[int] = 204
 
     def do_POST(self) -> None:

@@ -122,12 +122,12 @@ def test_content_from_outside_is_fetched_once_and_continues_at_the_next_source(t
     async def main() -> None:
         asked = []
 
-        async def broken(start: int) -> AsyncGenerator[bytes, None]:
+        async def broken(start: int) -> AsyncGenerator[bytes]:
             asked.append(("broken", start))
             yield CONTENT[start:100_000]
             raise NotAccepted("The connection closed.")
 
-        async def sound(start: int) -> AsyncGenerator[bytes, None]:
+        async def sound(start: int) -> AsyncGenerator[bytes]:
             asked.append(("sound", start))
             for part in range(start, len(CONTENT), 65_536):
                 await passed(1.0)
@@ -151,7 +151,7 @@ def test_so_many_fetches_from_outside_run_at_once(tmp_path: Path) -> None:
         running = 0
         counts = []
 
-        async def source(start: int) -> AsyncGenerator[bytes, None]:
+        async def source(start: int) -> AsyncGenerator[bytes]:
             nonlocal running
             running += 1
             counts.append(running)
@@ -175,8 +175,8 @@ def test_slow_files_from_outside_take_turns_with_new_ones(tmp_path: Path) -> Non
     async def main() -> None:
         running: set[int] = set()
 
-        def slow(number: int) -> Callable[[int], AsyncGenerator[bytes, None]]:
-            async def source(start: int) -> AsyncGenerator[bytes, None]:
+        def slow(number: int) -> Callable[[int], AsyncGenerator[bytes]]:
+            async def source(start: int) -> AsyncGenerator[bytes]:
                 running.add(number)
                 assert len(running) <= FROM_ORIGIN_MAX
                 try:
@@ -188,7 +188,7 @@ def test_slow_files_from_outside_take_turns_with_new_ones(tmp_path: Path) -> Non
 
             return source
 
-        async def quick(start: int) -> AsyncGenerator[bytes, None]:
+        async def quick(start: int) -> AsyncGenerator[bytes]:
             yield CONTENT[start:]
 
         nodes = Nodes(tmp_path)
@@ -210,7 +210,7 @@ def test_a_turn_begins_with_the_first_bytes(tmp_path: Path) -> None:
     async def main() -> None:
         asked = 0
 
-        async def slow_to_answer(start: int) -> AsyncGenerator[bytes, None]:
+        async def slow_to_answer(start: int) -> AsyncGenerator[bytes]:
             nonlocal asked
             asked += 1
             await passed(0.95 * ANSWER_S)
@@ -239,7 +239,7 @@ def test_a_source_is_not_left_because_the_disk_is_slow(tmp_path: Path) -> None:
     async def main() -> None:
         asked = []
 
-        async def source(start: int) -> AsyncGenerator[bytes, None]:
+        async def source(start: int) -> AsyncGenerator[bytes]:
             asked.append(start)
             for part in range(start, len(CONTENT), 1_000_000):
                 yield CONTENT[part : part + 1_000_000]
@@ -254,7 +254,7 @@ def test_a_source_is_not_left_because_the_disk_is_slow(tmp_path: Path) -> None:
 
 def test_content_that_is_cut_off_is_not_kept(tmp_path: Path) -> None:
     async def main() -> None:
-        async def broken(start: int) -> AsyncGenerator[bytes, None]:
+        async def broken(start: int) -> AsyncGenerator[bytes]:
             yield CONTENT[start : start + 10]
             raise NotAccepted("The connection closed.")
 
@@ -269,11 +269,11 @@ def test_content_that_is_cut_off_is_not_kept(tmp_path: Path) -> None:
 
 def test_a_bug_in_one_fetch_is_told_to_its_readers_and_stops_no_other(tmp_path: Path) -> None:
     async def main() -> None:
-        async def broken(start: int) -> AsyncGenerator[bytes, None]:
+        async def broken(start: int) -> AsyncGenerator[bytes]:
             yield CONTENT[start : start + 10]
             raise ZeroDivisionError
 
-        async def sound(start: int) -> AsyncGenerator[bytes, None]:
+        async def sound(start: int) -> AsyncGenerator[bytes]:
             yield CONTENT[start:]
 
         nodes = Nodes(tmp_path)

@@ -56,7 +56,7 @@ class Shop:
     async def read(self, *, deadline_s: float = 30.0) -> Found:
         return await self._reads.read("/roses", "roses", self._load, deadline_s=deadline_s)
 
-    def reading(self) -> "asyncio.Task[Found]":
+    def reading(self) -> asyncio.Task[Found]:
         return asyncio.get_running_loop().create_task(self.read())
 
 

@@ -32,7 +32,7 @@ class Site:
         self.url, self.engine = name, MemoryEngine()
 
     @asynccontextmanager
-    async def running(self, kind: type, *peers: "Site") -> AsyncIterator[Node]:
+    async def running(self, kind: type, *peers: "Site") -> AsyncIterator[Node]:  # noqa: UP037
         def apply(_, entry):
             note = msgspec.convert({"title": "note", "text": entry.command.text}, kind)
             return Applied(None, {entry.command.key: [note]})
@@ -96,7 +96,7 @@ def test_a_field_that_both_sites_have_removed_holds_nothing_back() -> None:
 
 class OldWithoutSchema(Old, frozen=True):
     attachment: msgspec.msgpack.Ext | None = None
-    replies: "tuple[OldWithoutSchema, ...]" = ()
+    replies: "tuple[OldWithoutSchema, ...]" = ()  # noqa: UP037
 
 
 class NewWithoutSchema(OldWithoutSchema, frozen=True):

@@ -415,7 +415,7 @@ class Stopping:
     def new_inbox(self) -> str:
         return "inbox"
 
-    async def subscribe(self, _: str, *, cb: Callable[[SimpleNamespace], Awaitable[None]]) -> "Stopping":
+    async def subscribe(self, _: str, *, cb: Callable[[SimpleNamespace], Awaitable[None]]) -> Stopping:
         self._deliver = cb
         return self
 

@@ -54,7 +54,7 @@ async def client() -> AsyncIterator[httpx.AsyncClient]:
         yield http
 
 
-async def add(http: httpx.AsyncClient, nodes: Nodes, turns: "cycle[int]") -> int:
+async def add(http: httpx.AsyncClient, nodes: Nodes, turns: cycle[int]) -> int:
     """Add one by whichever node answers, with the same key until it is acknowledged."""
     headers = {"Idempotency-Key": f'"{uuid.uuid4()}"'}
     while True:

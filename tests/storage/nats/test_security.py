@@ -137,7 +137,7 @@ class NKey:
         self.public = self._encoded(bytes([prefix]) + self._key.public_key().public_bytes_raw())
         self.seed = self._encoded(bytes([18 << 3 | prefix >> 5, (prefix & 31) << 3]) + self._key.private_bytes_raw())
 
-    def jwt(self, subject: "NKey", kind: str, **claims: object) -> str:
+    def jwt(self, subject: NKey, kind: str, **claims: object) -> str:
         body = {"iss": self.public, "sub": subject.public, "iat": 1, "nats": {"type": kind, "version": 2, **claims}}
         parts = [json.dumps(each).encode() for each in ({"typ": "JWT", "alg": "ed25519-nkey"}, body)]
         signed = b".".join(base64.urlsafe_b64encode(each).rstrip(b"=") for each in parts)

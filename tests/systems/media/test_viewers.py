@@ -86,7 +86,7 @@ def test_a_viewer_who_leaves_before_the_first_byte_frees_the_place(tmp_path: Pat
             return FileBlobs(tmp_path).begin(ref).reader()
 
         @property
-        def blobs(self) -> "Store":
+        def blobs(self) -> Store:
             return self
 
     class Titles(Known):

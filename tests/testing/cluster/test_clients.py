@@ -40,7 +40,7 @@ def test_the_longest_pause_is_that_of_callers_whose_own_region_was_there() -> No
     assert run_virtual(main()) == [pytest.approx(6.0), None]
 
 
-async def answered_within(waiting: "asyncio.Task[None]") -> bool:
+async def answered_within(waiting: asyncio.Task[None]) -> bool:
     """Return True if it ends within a second."""
     done, _ = await asyncio.wait([waiting], timeout=1)
     return bool(done)

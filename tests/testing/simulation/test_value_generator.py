@@ -46,8 +46,8 @@ class Leaf(msgspec.Struct, frozen=True, tag=True):
 class Branch(msgspec.Struct, frozen=True, tag=True):
     """Holds others of its kind."""
 
-    parts: "list[Branch | Leaf]"
-    next: "Branch | None" = None
+    parts: "list[Branch | Leaf]"  # noqa: UP037
+    next: "Branch | None" = None  # noqa: UP037
 
 
 TYPES: list[object] = [
@@ -99,7 +99,7 @@ def test_what_is_made_of_an_open_type_can_be_sent_as_json(kind: Any) -> None:
 
 class Folder(pydantic.BaseModel):
     name: Annotated[str, pydantic.Field(examples=["inbox", "sent"])]
-    parent: "Folder | None"
+    parent: "Folder | None"  # noqa: UP037
     sizes: dict[Colour, pydantic.PositiveInt] = {}
 
 

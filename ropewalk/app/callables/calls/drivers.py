@@ -30,7 +30,7 @@ class Driver(ABC):
     """A caller's connection or session."""
 
     is_async: ClassVar[bool] = False
-    on_commit: ClassVar["staticmethod[[Any, Callable[[], None]], Coroutine[Any, Any, None] | None]"]
+    on_commit: ClassVar[staticmethod[[Any, Callable[[], None]], Coroutine[Any, Any, None] | None]]
 
     def __init__(self, connection: Any) -> None:
         self.connection = connection

@@ -32,7 +32,7 @@ class PlacedClass(NamedTuple):
         """Return True if the class has a field under any of its names."""
         return not field.names.isdisjoint([*self.shape.fields, *self.shape.head])
 
-    def may_read(self, written: "PlacedClass") -> bool:
+    def may_read(self, written: PlacedClass) -> bool:
         """Return False if a tag, a literal or a required field rules out that this class takes a written one."""
         own, other = self.shape, written.shape
         if any(other.head.get(name, tag) != tag for name, tag in own.head.items()):

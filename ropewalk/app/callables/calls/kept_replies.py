@@ -85,7 +85,7 @@ class KeptReply(NamedTuple):
         yield from map(checksum, json_layouts.spellings(json, layout))
 
 
-def run_of(app: str, step: "StepIdentity | None", use: SecretUse | None) -> Run | None:
+def run_of(app: str, step: StepIdentity | None, use: SecretUse | None) -> Run | None:
     """Return the job or run of an app that a step belongs to."""
     if step is None:
         return None

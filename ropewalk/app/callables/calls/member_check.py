@@ -59,7 +59,7 @@ class MarkLog:
         if not any(key[:2] == (_PRESENT, source) for key in (*self.stored, *self.new)):
             self.set((_BEGUN_LATE, source))
 
-    def names_after(self, prefix: _Key) -> "frozenset[str]":
+    def names_after(self, prefix: _Key) -> frozenset[str]:
         """Return the last parts of the keys that otherwise equal a prefix."""
         return frozenset(key[-1] for key in (*self.stored, *self.new) if key[:-1] == prefix)
 

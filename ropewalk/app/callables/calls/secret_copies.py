@@ -22,7 +22,7 @@ Checked by: tests/app/test_secret_copies.py, test_secret_annotations.py, test_se
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from functools import lru_cache
-from typing import Final, TypeVar, cast
+from typing import Final, cast
 
 import msgspec
 from msgspec.structs import replace
@@ -54,8 +54,6 @@ from ropewalk.core.json_layouts import digest_of
 from ropewalk.core.machine import Event, Message
 from ropewalk.core.sealed_values import SEALED_MEMBER, is_sealed_value
 
-T = TypeVar("T")
-
 _MEMBERS: Final = msgspec.msgpack.Decoder(dict[str, msgspec.Raw])
 _SORTED: Final = msgspec.json.Encoder(order="sorted")
 _UNCHANGED: Final = nullcontext()
@@ -69,7 +67,7 @@ def begin_use(code: AppCode) -> None:
     SECRET_USE.set(SecretUse() if code.encoding_classes else None)
 
 
-def watching(use: SecretUse | None, work: Callable[..., T], *arguments: object) -> T:
+def watching[T](use: SecretUse | None, work: Callable[..., T], *arguments: object) -> T:
     """Call a function as a part of the call with this `use`, in whatever context."""
     token = SECRET_USE.set(use)
     try:

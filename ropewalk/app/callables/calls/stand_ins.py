@@ -35,7 +35,7 @@ class StandIns(Protocol):
         """Return a result for the `function` of `this_step()`, or raise Refuse or SimulatedFailure."""
         ...
 
-    def note_run(self, id_: str, workflow: str, replay: "Replay") -> None:
+    def note_run(self, id_: str, workflow: str, replay: Replay) -> None:
         """Take note of a run's newest replay."""
         ...
 

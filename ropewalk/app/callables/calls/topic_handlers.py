@@ -18,7 +18,7 @@ from datetime import datetime
 from inspect import Parameter
 from itertools import accumulate
 from types import NoneType
-from typing import Any, Final, NamedTuple, ParamSpec, TypeVar, get_args
+from typing import Any, Final, NamedTuple, get_args
 
 import msgspec
 
@@ -52,9 +52,6 @@ from ropewalk.core.signatures import signature_of
 from ropewalk.events.kafka import headers
 from ropewalk.events.kafka.structured import has_json_envelope, in_binary_mode, is_structured
 from ropewalk.events.kafka.topic import KafkaMessage, KafkaTopic
-
-P = ParamSpec("P")
-R = TypeVar("R")
 
 ANY_KIND: Final = ""
 """The kind of the handler that takes all messages for which no other is defined."""
@@ -132,7 +129,7 @@ def topic_source(
     return TopicSource(topic, dict(after), accept_missed, {})
 
 
-def define_topic_handler(
+def define_topic_handler[**P, R](
     defined: dict[str, TopicSource],
     given: TopicSource,
     kinds: Sequence[str],

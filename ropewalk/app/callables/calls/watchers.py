@@ -21,7 +21,7 @@ LOG = logging.getLogger("ropewalk")
 Update = tuple[bytes, str]
 """An encoded reply (`messages`), and the token of its state."""
 
-Updates = AsyncGenerator[Update, None]
+Updates = AsyncGenerator[Update]
 
 _PAUSE_MIN_S: Final = 0.05
 _PAUSE_MAX_S: Final = 2.0

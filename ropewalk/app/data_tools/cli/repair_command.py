@@ -396,7 +396,7 @@ def _confirm() -> None:
     raise click.ClickException("Nothing was changed. To apply it without a question, use --yes.")
 
 
-def _apply(plan: RepairPlan, report: "_Report") -> bool:
+def _apply(plan: RepairPlan, report: _Report) -> bool:
     """Run a plan to its end, and return True if no row was skipped."""
     state = plan.state
     try:

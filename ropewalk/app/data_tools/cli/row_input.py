@@ -7,7 +7,7 @@ import time
 from codecs import BOM_UTF8
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Final, TypeVar, get_args
+from typing import Final, get_args
 
 import click
 from rich.progress import Progress
@@ -27,8 +27,6 @@ from ropewalk.cli_toolkit.input_files import (
 from ropewalk.cli_toolkit.options import stacked
 from ropewalk.cli_toolkit.terminal import say
 from ropewalk.text.decoding import split_lines
-
-T = TypeVar("T")
 
 _PATIENCE_S: Final = 60.0
 """How long one request is retried, through overload or a failover."""
@@ -85,7 +83,7 @@ def read_file(file: Path, reader: RowReader, encoding: str | None, progress: Pro
     yield from reader.rows(lines, has_byte_order_mark=has_mark)
 
 
-def retried(request: Callable[[], T], where: str = "") -> T:
+def retried[T](request: Callable[[], T], where: str = "") -> T:
     """Return the result of a request that is safe to repeat. Print each new reason for a retry."""
     ends_s, reason = time.monotonic() + _PATIENCE_S, ""
     while True:

@@ -97,7 +97,7 @@ def _admin(asked: Asked) -> str:
     return asked.entered.by or visitor.name
 
 
-async def _opened(desk: Desk, asked: Asked, who: str, sent: Fields | None = None) -> "_RepairForm":
+async def _opened(desk: Desk, asked: Asked, who: str, sent: Fields | None = None) -> _RepairForm:
     if len(asked.path) != 4 or asked.path[3] not in _KINDS:
         raise not_found("There is no such repair.")
     if asked.path[3] == "revert" and not asked.get("version"):

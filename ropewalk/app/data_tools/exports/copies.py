@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Callable, Collection, Iterator, Seque
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Final, NamedTuple, TypeVar, cast
+from typing import Final, NamedTuple, cast
 
 from ropewalk.app.callables.workflows import journal_log
 from ropewalk.app.database.store.overlay import Overlay
@@ -40,8 +40,6 @@ from ropewalk.storage.ports.engine import Engine
 from ropewalk.storage.ports.segment_store import open_store
 from ropewalk.storage.ports.snapshots import read_snapshot
 from ropewalk.storage.transfer.backup_format import Frame, Head
-
-T = TypeVar("T")
 
 _ROWS: Final = "machine.app_rows"
 """The part of a snapshot that only an app has."""
@@ -135,14 +133,14 @@ async def _assembled(
     return AppCopy(name, time_ns, machines, partitions, queue, journal, _complete_commands(machines), others)
 
 
-def on_copy(
+def on_copy[T](
     frames: Iterator[Frame], name: str | None, work: Callable[[AppCopy], T], *, with_others: bool = False
 ) -> T:
     """Run a function on `open_copy`, in a thread that has no event loop."""
     return run_on(open_copy(frames, name, with_others=with_others), work)
 
 
-def run_on(opening: AbstractAsyncContextManager[AppCopy], work: Callable[[AppCopy], T]) -> T:
+def run_on[T](opening: AbstractAsyncContextManager[AppCopy], work: Callable[[AppCopy], T]) -> T:
     """Open a copy and run a function on it, in a thread that has no event loop."""
 
     async def run() -> T:

@@ -61,7 +61,7 @@ def run_after(
     scope: bytes,
     find: Callable[[list[str]], set[str]],
     intent: Intent,
-) -> "ImportRun":
+) -> ImportRun:
     """Return the run that follows the app's records of a file. Raises Rejected if the user must decide."""
     named = last.record or ImportRecord()
     run = ImportRun(keys_within(bytes.fromhex(named.scope) or scope), find)

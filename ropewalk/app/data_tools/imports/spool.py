@@ -22,7 +22,7 @@ _ROW: Final = msgspec.msgpack.Decoder(Row)
 
 
 @contextmanager
-def open_spool(rows: Iterable[Row]) -> Iterator["RowSpool"]:
+def open_spool(rows: Iterable[Row]) -> Iterator[RowSpool]:
     """Store rows until the block ends. Raises Rejected if the disk is full."""
     try:
         with closing(sqlite3.connect("")) as database:

@@ -208,7 +208,7 @@ def _check_new_fields(app: str, table: TableDefinition, left_behind: Sequence[st
         )
 
 
-def local_links(node: "Node") -> Iterator[StoredLink]:
+def local_links(node: Node) -> Iterator[StoredLink]:
     """Yield the link's state if this node has the app's first partition, unless it only prepares an offline split."""
     for replica in node.local_replicas:
         machine = cast(AppMachine, replica.partition.machine)
@@ -217,7 +217,7 @@ def local_links(node: "Node") -> Iterator[StoredLink]:
 
 
 @contextmanager
-def reporting_missing_link(node: "Node") -> Iterator[None]:
+def reporting_missing_link(node: Node) -> Iterator[None]:
     """Report a link that this node was not given, and that began after its start or on another node's replica."""
 
     def findings() -> Iterator[Finding]:

@@ -113,7 +113,7 @@ class SqlLayout(msgspec.Struct, frozen=True, omit_defaults=True):
         """The columns outside the primary key."""
         return [column for column in self.columns if column not in self.key]
 
-    def has_columns_of(self, other: "SqlLayout") -> bool:
+    def has_columns_of(self, other: SqlLayout) -> bool:
         """Return True if the columns, their values' form and the key are the same."""
         rest = {name: getattr(other, name) for name in ("indexes", "choices", "nested_decimals")}
         return msgspec.structs.replace(self, **rest) == other

@@ -166,7 +166,7 @@ async def _open_process(settings: MirrorSettings) -> AsyncIterator[socket.socket
                 process.wait()
 
 
-def _spawn(settings: MirrorSettings, control: socket.socket) -> "subprocess.Popen[bytes]":
+def _spawn(settings: MirrorSettings, control: socket.socket) -> subprocess.Popen[bytes]:
     # In a session of its own, so that Ctrl-C reaches only the node.
     return subprocess.Popen(
         [sys.executable, "-c", _START, *map(str, sys.path)],

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from heapq import nlargest
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from ropewalk.core.codec import checksum
 from ropewalk.core.machine import Machine
@@ -29,8 +29,6 @@ from ropewalk.storage.local.sqlite import SqliteLog
 from ropewalk.storage.ports.segment_store import SegmentStore
 from ropewalk.storage.ports.snapshots import blobs_of, read_snapshot
 from ropewalk.storage.transfer.backup_format import Content, End, Frame, Head, Part, PartitionAt, Piece, Records
-
-F = TypeVar("F", bound=Frame)
 
 _OMITTED_MAX: Final = 30_000
 """The checksums that fit into a request. A ledger has that many blobs after about 700 million transfers."""
@@ -129,7 +127,7 @@ def open_loader(folder: Path, system: SystemTables) -> Iterator[SnapshotLoader]:
         lock.release()
 
 
-def _take(frames: Iterator[Frame], kind: type[F]) -> F:
+def _take[F: Frame](frames: Iterator[Frame], kind: type[F]) -> F:
     frame = next(frames, None)
     if not isinstance(frame, kind):
         raise Damaged(f"The download has {type(frame).__name__} where {kind.__name__} should be.")

@@ -24,7 +24,7 @@ class SqlToken:
     value: str
     start: int
     end: int
-    inner: list["SqlToken"] = field(default_factory=list)
+    inner: list[SqlToken] = field(default_factory=list)
 
     @property
     def word(self) -> str:

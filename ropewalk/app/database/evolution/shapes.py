@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from enum import Enum, Flag
 from functools import lru_cache
-from typing import Any, Final, Literal, TypeAlias
+from typing import Any, Final, Literal
 
 import msgspec
 
@@ -31,7 +31,7 @@ from ropewalk.app.database.rows.serialization.records import AnyForm, Forms, Rec
 from ropewalk.app.database.rows.tables.fingerprints import field_order
 from ropewalk.core.codec import checksum
 
-Kind: TypeAlias = Any
+type Kind = Any
 """A type in one of the forms above, or None if it is unknown."""
 
 ANY: Final = "any"
@@ -57,7 +57,7 @@ class Shape(msgspec.Struct, omit_defaults=True):
     bases: list[str] = []
 
 
-Shapes: TypeAlias = Mapping[str, Shape]
+type Shapes = Mapping[str, Shape]
 
 
 class Catalog:

@@ -124,7 +124,7 @@ class Placement:
             if each.content in (Content.ROWS, Content.UNIQUE) and not each.is_replicated
         }
 
-    def has_keyspaces_of(self, other: "Placement") -> bool:
+    def has_keyspaces_of(self, other: Placement) -> bool:
         """Return True if the tables and indexes of an earlier placement of this partition are unchanged."""
         if other is self:
             return True

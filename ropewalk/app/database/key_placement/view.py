@@ -59,7 +59,7 @@ class Scan(NamedTuple):
             return self.start, self.stop
         return (rows[-1][0], self.stop) if self.reverse else (self.start, self._next_key(rows))
 
-    def after(self, rows: Pairs) -> "Scan":
+    def after(self, rows: Pairs) -> Scan:
         """Return the rest of the scan, given its first rows."""
         start, stop = (self.start, rows[-1][0]) if self.reverse else (self._next_key(rows), self.stop)
         return Scan(start, stop, self.limit - len(rows), self.reverse, self.row_key)
@@ -67,16 +67,16 @@ class Scan(NamedTuple):
     def _next_key(self, rows: Pairs) -> bytes:
         return after_group(rows[-1][0]) if self.row_key == GROUPS else rows[-1][0] + b"\0"
 
-    def through(self, key: bytes) -> "Scan":
+    def through(self, key: bytes) -> Scan:
         """Return the part of the scan that ends with a key."""
         start, stop = (key, self.stop) if self.reverse else (self.start, key + b"\0")
         return Scan(start, stop, self.limit, self.reverse, self.row_key)
 
-    def longer(self, rows: int) -> "Scan":
+    def longer(self, rows: int) -> Scan:
         """Return the scan with a higher limit."""
         return Scan(self.start, self.stop, self.limit + rows, self.reverse, self.row_key) if rows else self
 
-    def under(self, prefix: bytes) -> "Scan":
+    def under(self, prefix: bytes) -> Scan:
         """Return the same scan of a table or index that has another prefix."""
         return Scan(prefix + self.start[PREFIX_BYTES:], prefix + self.stop[PREFIX_BYTES:], *self[2:])
 

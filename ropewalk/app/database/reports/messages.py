@@ -50,7 +50,7 @@ class Shape(msgspec.Struct, frozen=True):
     """
 
     kind: Kind
-    members: "dict[str, Shape]" = {}
+    members: dict[str, Shape] = {}
     choices: frozenset[str] = frozenset()
     decimals: frozenset[str] = frozenset()
     has_numbers: bool = False
@@ -147,7 +147,7 @@ class Chunk(msgspec.Struct, frozen=True):
     encoded: bytes
 
     @classmethod
-    def of(cls, rows: list[tuple[Any, ...]]) -> "Chunk":
+    def of(cls, rows: list[tuple[Any, ...]]) -> Chunk:
         """Encode some rows."""
         return cls(len(rows), pickle.dumps(rows, pickle.HIGHEST_PROTOCOL))
 

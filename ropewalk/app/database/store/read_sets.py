@@ -64,7 +64,7 @@ class RecordingStore:
         self._bound()
         return groups
 
-    def with_reads(self, reply: bytes, others: Mapping[int, "RecordingStore"]) -> bytes:
+    def with_reads(self, reply: bytes, others: Mapping[int, RecordingStore]) -> bytes:
         """Encode a query's reply together with its read set, including those of other partitions."""
         for number, other in others.items():
             if other is not self:

@@ -7,7 +7,7 @@ Checked by: tests/app/database/transactions/test_history.py
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, fields
 from datetime import datetime
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, cast
 
 from ropewalk.app.database.limits import HISTORY_BYTES_MAX
 from ropewalk.app.database.rows.changes.replaced_values import all_replaced, decoded, keep_replaced, replaced_values
@@ -20,11 +20,9 @@ from ropewalk.app.database.transactions.queue import moment_of
 from ropewalk.app.database.transactions.transaction import Deferred, Transaction
 from ropewalk.app.errors import AppUsageError, Refuse
 
-R = TypeVar("R")
-
 
 @dataclass(frozen=True)
-class Version(Generic[R]):
+class Version[R]:
     """A row as a command left it. `row` is None for a deletion. Only a repair has a `reason`.
 
     `caller` is the name of `App.caller`, or of the admin who repaired the row. A row from before its table had a

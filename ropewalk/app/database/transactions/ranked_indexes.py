@@ -8,7 +8,7 @@ Checked by: tests/app/database/test_ranking.py
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Generic, NoReturn, TypeVar, cast
+from typing import Any, NoReturn, cast
 
 from numpy.typing import NDArray
 
@@ -29,10 +29,8 @@ from ropewalk.app.database.transactions.word_indexes import (
 )
 from ropewalk.app.errors import AppUsageError, Refuse
 
-R = TypeVar("R")
 
-
-class RankedIndex(WordIndex, Generic[R]):
+class RankedIndex[R](WordIndex):
     """The words of a table's texts with their counts. Made by `Table.index` with weights in `words=`."""
 
     def __init__(
@@ -41,14 +39,14 @@ class RankedIndex(WordIndex, Generic[R]):
         super().__init__(table, definition, encode)
         self._lengths = lengths
 
-    def find(self, *values: object) -> "RankedRange[R]":
+    def find(self, *values: object) -> RankedRange[R]:
         """Return the part of the index whose rows have these values in all its fields."""
         source = _part_of(self._table, self.definition, self._encode, values)
         return RankedRange(source, source._replace(definition=self._lengths))
 
 
 @dataclass(frozen=True)
-class RankedRange(WordRange, Generic[R]):
+class RankedRange[R](WordRange):
     """A part of a `RankedIndex`. It is also an argument of `Rows.matching`."""
 
     lengths: Source
@@ -74,7 +72,7 @@ class RankedRange(WordRange, Generic[R]):
         return best_for_words(self.source, self.lengths, words, search.phrases(text), limit, where)
 
 
-class VectorIndex(Generic[R]):
+class VectorIndex[R]:
     """The vectors of a table's rows. Made by `Table.index` with `vector=`."""
 
     def __init__(self, table: TableDefinition, definition: IndexDefinition, encode: Encoder) -> None:
@@ -83,13 +81,13 @@ class VectorIndex(Generic[R]):
     def __repr__(self) -> str:
         return f"<VectorIndex {self.definition.name} of {self._table.name}>"
 
-    def find(self, *values: object) -> "VectorRange[R]":
+    def find(self, *values: object) -> VectorRange[R]:
         """Return the part of the index whose rows have these values in all its fields."""
         return VectorRange(_part_of(self._table, self.definition, self._encode, values))
 
 
 @dataclass(frozen=True)
-class VectorRange(Generic[R]):
+class VectorRange[R]:
     """A part of a `VectorIndex`."""
 
     source: Source

@@ -67,7 +67,7 @@ class Source(NamedTuple):
     values: bytes
 
     @property
-    def words(self) -> "Words":
+    def words(self) -> Words:
         """The entries of an index with `words=`."""
         return cast("Words", self.definition.search)
 

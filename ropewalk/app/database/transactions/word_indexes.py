@@ -30,7 +30,7 @@ class WordIndex:
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.definition.name} of {self._table.name}>"
 
-    def find(self, *values: object) -> "WordRange":
+    def find(self, *values: object) -> WordRange:
         """Return the words of the rows that have these values in all fields of the index."""
         fields = [name for name, _ in self.definition.fields]
         if len(values) != len(fields):

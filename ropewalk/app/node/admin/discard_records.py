@@ -19,7 +19,7 @@ _NAMED_MAX: Final = 10
 
 
 @contextmanager
-def recording_discards(code: Registry, node: "Node") -> Iterator[None]:
+def recording_discards(code: Registry, node: Node) -> Iterator[None]:
     """Record the discards of this node's leaders until the block ends."""
     recorder = _DiscardRecorder(node)
     code.discard_recorders.append(recorder.add)
@@ -33,7 +33,7 @@ def recording_discards(code: Registry, node: "Node") -> Iterator[None]:
 class _DiscardRecorder:
     """A writer of one entry at a time. The discards that come meanwhile share the next."""
 
-    def __init__(self, node: "Node") -> None:
+    def __init__(self, node: Node) -> None:
         self._node = node
         self._counts = Counter[str]()
         self._names = defaultdict[str, list[str]](list)

@@ -49,7 +49,7 @@ async def find_copies(node: Node, code: Registry, table: TableDefinition) -> Row
     return copies
 
 
-async def _run_values(node: Node, code: Registry) -> AsyncGenerator[tuple[str, Stamped], None]:
+async def _run_values(node: Node, code: Registry) -> AsyncGenerator[tuple[str, Stamped]]:
     for state in (State.RUNNING, State.PAUSED, State.STUCK, State.COMPENSATING) if code.workflows else ():
         after = ""
         while runs := await workflows(node, state=state, after=after):
@@ -64,7 +64,7 @@ async def _run_values(node: Node, code: Registry) -> AsyncGenerator[tuple[str, S
                             yield run.id, Stamped(entry.value_stamp and as_json(entry.value), entry.value_stamp)
 
 
-async def _job_values(node: Node, code: Registry) -> AsyncGenerator[tuple[str, Stamped], None]:
+async def _job_values(node: Node, code: Registry) -> AsyncGenerator[tuple[str, Stamped]]:
     for state in (JobState.WAITING, JobState.RUNNING, JobState.FAILED) if code.jobs else ():
         before: int | None = ListJobs().before
         while before is not None:

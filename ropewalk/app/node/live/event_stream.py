@@ -46,7 +46,7 @@ def wants_stream(request: Request) -> bool:
 
 
 async def stream_response(
-    request: Request, bodies: AsyncGenerator[bytes, None], *endings: Ending, are_events: bool = False
+    request: Request, bodies: AsyncGenerator[bytes], *endings: Ending, are_events: bool = False
 ) -> Response:
     """Wait for the first body, and return the response that streams them all. Raises what the first raises.
 
@@ -81,7 +81,7 @@ class _EventStream(Response):
     def __init__(
         self,
         first: bytes,
-        bodies: AsyncGenerator[bytes, None],
+        bodies: AsyncGenerator[bytes],
         endings: tuple[Ending, ...],
         encode: Callable[[bytes], bytes],
     ) -> None:

@@ -91,7 +91,7 @@ def _comparable(call: partial[Any]) -> object:
     return getattr(call.func, "__code__", call.func), [each for each in values if not find_driver(each[1])]
 
 
-async def _call_once(driver: Driver, row: "_CommitRow", function: RecordedFunction, uses: list[object]) -> object:
+async def _call_once(driver: Driver, row: _CommitRow, function: RecordedFunction, uses: list[object]) -> object:
     await row.prepare()
     if (end_savepoint := await driver.savepoint()) is None:
         raise AppUsageError(

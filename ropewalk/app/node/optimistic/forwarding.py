@@ -104,7 +104,7 @@ class _Batch(msgspec.Struct):
     """True if it has a function that reads the clock, and may reserve a time."""
     ticket_delay_s: float = 0.0
 
-    def split_off(self, count: int) -> "_Batch":
+    def split_off(self, count: int) -> _Batch:
         """Keep the first requests, and return the rest."""
         rest = _Batch(self.terms, self.began_s)
         rest.requests, self.requests = self.requests[count:], self.requests[:count]
@@ -113,7 +113,7 @@ class _Batch(msgspec.Struct):
         rest.spans, self.spans = self.spans[count:], self.spans[:count]
         return rest
 
-    def only(self, chosen: Sequence[bool]) -> "_Batch":
+    def only(self, chosen: Sequence[bool]) -> _Batch:
         """Return a batch of the chosen requests."""
         part = _Batch(self.terms, self.began_s)
         part.requests, part.receivers = [*compress(self.requests, chosen)], [*compress(self.receivers, chosen)]

@@ -213,7 +213,7 @@ class TimeOrderedQueue(CallQueue):
         self._admit(call, priority, vet, unvetted)
         return call
 
-    def admit_each(self, *arguments: Any, **terms: Any) -> "list[asyncio.Future[Answers]]":
+    def admit_each(self, *arguments: Any, **terms: Any) -> list[asyncio.Future[Answers]]:
         before = len(self._waiting)
         futures = super().admit_each(*arguments, **terms)
         if self._held:

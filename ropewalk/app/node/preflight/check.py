@@ -32,7 +32,7 @@ class StoredApp(NamedTuple):
 
     machines: Sequence[AppState]
     partitions: Sequence[Partition]
-    queue: "Sequence[JobMachine] | None"
+    queue: Sequence[JobMachine] | None
     journal: Sequence[Machine] | None
     others: Sequence[Partition]
     running_queue: Sequence[Partition] = ()

@@ -89,7 +89,7 @@ async def _tick(table: LinkTable, access: AccessFolder | None) -> None:
             access.refresh()
 
 
-async def _wait_linked(dialers: Sequence["_Dialer"]) -> None:
+async def _wait_linked(dialers: Sequence[_Dialer]) -> None:
     linked_s, step_s = 0.0, 0.01
     while linked_s < _START_S and not all(each.is_complete or each.problem for each in dialers):
         await asyncio.sleep(step_s)

@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Awaitable
 from contextlib import suppress
 from contextvars import Context
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 import msgspec
@@ -18,17 +18,15 @@ from starlette.types import Receive
 
 from ropewalk.app.node.spanning_queries.long_queries import caller_has_left
 
-T = TypeVar("T")
-
 _SWEEP_S: Final = 0.5
 """A request is watched from its second sweep on."""
 
 
 class _Wait(msgspec.Struct, eq=False):
-    task: "asyncio.Task[Any]"
+    task: asyncio.Task[Any]
     receive: Receive
     was_swept: bool = False
-    watcher: "asyncio.Task[None] | None" = None
+    watcher: asyncio.Task[None] | None = None
     is_abandoned: bool = False
 
 
@@ -36,7 +34,7 @@ _WAITS: Final = WeakKeyDictionary[asyncio.AbstractEventLoop, set[_Wait]]()
 """The waiting requests of each loop whose timer is set."""
 
 
-async def while_client_stays(answering: Awaitable[T], receive: Receive) -> T:
+async def while_client_stays[T](answering: Awaitable[T], receive: Receive) -> T:
     """Await the answer to a request whose body has been read. Raises NotAccepted if its client disconnects."""
     loop = asyncio.get_running_loop()
     if (task := asyncio.current_task(loop)) is None:

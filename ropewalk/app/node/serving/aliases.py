@@ -23,9 +23,7 @@ def aliased_result(function: Function[Any, Any], json: bytes) -> bytes:
     return msgspec.json.encode(_aliased(decode_exactly(json), function.decode_result(json)))
 
 
-async def aliased_bodies(
-    query: Function[Any, Any], bodies: AsyncGenerator[bytes, None]
-) -> AsyncGenerator[bytes, None]:
+async def aliased_bodies(query: Function[Any, Any], bodies: AsyncGenerator[bytes]) -> AsyncGenerator[bytes]:
     """Rename the fields in each body of a live query."""
     name = result_member(query)
     async with aclosing(bodies):

@@ -115,7 +115,7 @@ def response_of(function: Function[Any, Any], reply: bytes, token: str) -> Respo
     return response
 
 
-async def bodies_of(query: Function[Any, Any], updates: Updates) -> AsyncGenerator[bytes, None]:
+async def bodies_of(query: Function[Any, Any], updates: Updates) -> AsyncGenerator[bytes]:
     """Yield the JSON body for each result of a live query. Raises a refusal as Problem."""
     async with aclosing(updates):
         try:

@@ -58,7 +58,7 @@ async def watch_response(
 
 async def _events(
     run: JobRun[Any], backend: Backend, options: Options, after: int, origin: int
-) -> AsyncGenerator[bytes, None]:
+) -> AsyncGenerator[bytes]:
     """Yield the events of each poll. The first poll doesn't wait, so that the response begins at once."""
     has_begun = False
     try:

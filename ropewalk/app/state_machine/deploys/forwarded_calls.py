@@ -52,7 +52,7 @@ class AppForwarding:
             overlap = Overlap(await self._read_schema(partitions), self._code)
             self.overlap = overlap if overlap.stays_behind else None
 
-    def command(self, encoded: bytes) -> "ForwardedAppCall | None":
+    def command(self, encoded: bytes) -> ForwardedAppCall | None:
         """Return a command's call, or None if it is to be forwarded as it is."""
         with suppress(msgspec.DecodeError, UnicodeError):
             call = messages.STAMPED_CALLS.decode(encoded)
@@ -61,7 +61,7 @@ class AppForwarding:
                 return ForwardedAppCall(self._code.commands[call.name], call, self)
         return None
 
-    def query(self, encoded: bytes) -> "ForwardedAppCall | None":
+    def query(self, encoded: bytes) -> ForwardedAppCall | None:
         """Return a query's call, or None unless it is one of the app's own."""
         with suppress(msgspec.DecodeError, UnicodeError):
             call = messages.QUERY_CALLS.decode(encoded)

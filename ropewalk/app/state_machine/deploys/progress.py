@@ -7,13 +7,12 @@ import logging
 from collections.abc import Callable, Iterable, Iterator
 from contextvars import ContextVar
 from time import monotonic
-from typing import Final, TypeVar
+from typing import Final
 
 from ropewalk.host.liveness import note_progress
 
 LOG = logging.getLogger("ropewalk")
 
-T = TypeVar("T")
 
 PROGRESS_BAR: Final[ContextVar[Callable[[str, int, int | None], None] | None]] = ContextVar(
     "ropewalk_progress_bar", default=None
@@ -50,7 +49,7 @@ class LoopProgress:
                 LOG.warning("%s: %s are done%s.", self._title, f"{done:,} of {max(done, self._total):,}", left)
 
 
-def with_progress(items: Iterable[T], title: str, total: int | None = None) -> Iterator[T]:
+def with_progress[T](items: Iterable[T], title: str, total: int | None = None) -> Iterator[T]:
     """Yield items, and report the progress of the loop that takes them."""
     progress = LoopProgress(title, total)
     for done, item in enumerate(items, 1):

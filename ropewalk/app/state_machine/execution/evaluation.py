@@ -17,7 +17,7 @@ from functools import partial
 from http import HTTPStatus
 from itertools import chain
 from time import monotonic
-from typing import Final, Protocol, Self, TypeVar
+from typing import Final, Protocol, Self
 
 import msgspec
 
@@ -88,7 +88,6 @@ from ropewalk.observability.sentry_scopes import SDK, report_scope, run_with_own
 
 LOG = logging.getLogger("ropewalk")
 
-T = TypeVar("T")
 
 Tables = Mapping[TableDefinition, StoredTable]
 
@@ -130,7 +129,7 @@ class _TimedOut(Refuse):
     """A refusal of Ropewalk's, although its traceback ends in the app's code."""
 
 
-def run_in(
+def run_in[T](
     transaction: Transaction,
     name: str,
     timeout_s: float,
@@ -216,7 +215,7 @@ class CommandRunner(Protocol):
     failed      it raises anything else, including a refusal
     """
 
-    def begin_record(self, record: "AppEvaluation") -> None:
+    def begin_record(self, record: AppEvaluation) -> None:
         """Work on this record, under its present tables."""
         ...
 

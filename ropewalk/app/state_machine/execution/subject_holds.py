@@ -250,7 +250,7 @@ def _row_key_of(task: QueueTask) -> bytes:
     return task.key if task.failed is None else task.failed.row_key
 
 
-def _decoded(stored: bytes, type_: type[T]) -> T:
+def _decoded[T](stored: bytes, type_: type[T]) -> T:
     return msgspec.msgpack.decode(b64decode(stored.partition(b"-")[0]), type=type_)
 
 

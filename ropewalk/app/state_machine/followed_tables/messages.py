@@ -168,7 +168,7 @@ class LinkStep(msgspec.Struct, frozen=True, omit_defaults=True):
     action: LinkAction | None = None
     id: bytes = b""
     after: bytes = b""
-    then: "Sequence[LinkStep]" = ()
+    then: Sequence[LinkStep] = ()
     """Further steps, of which the leader may take some: see `execution.link_turns`."""
 
 

@@ -5,7 +5,6 @@ Checked by: tests/app/state_machine/repairs/test_repairs.py
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import TypeVar
 
 from ropewalk.app.database.rows.arguments.codecs import reason_of
 from ropewalk.app.database.store.overlay import CommandOverlay
@@ -13,8 +12,6 @@ from ropewalk.app.database.transactions.transaction import CURRENT, Transaction
 from ropewalk.app.errors import Refuse
 from ropewalk.core.lsm.sstable import DamagedFile
 from ropewalk.errors import Bug
-
-T = TypeVar("T")
 
 
 @contextmanager
@@ -46,7 +43,7 @@ def savepoint(outer: Transaction, *, keeps: bool = True) -> Iterator[Transaction
             view.added = added
 
 
-def write_each(
+def write_each[T](
     outer: Transaction, items: Sequence[T], write: Callable[[Transaction, T], Refuse | None]
 ) -> list[Refuse | None]:
     """Write all items that can be written, and return each one's refusal or None.

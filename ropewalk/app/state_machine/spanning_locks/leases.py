@@ -59,7 +59,7 @@ class Lease(msgspec.Struct, eq=False):
     key: LeaseKey
     space: Keyspace
     age: Age
-    users: dict["WaitingCommand", None] = {}
+    users: dict[WaitingCommand, None] = {}
     grant: Grant | None = None
     rows: Pairs = []
     rest: Scan | None = None
@@ -72,7 +72,7 @@ class WaitingCommand(msgspec.Struct, eq=False):
     age: Age
     priority: Age
     """The age with which it asks for locks and keeps them: its own, or its turn's."""
-    lane: deque["WaitingCommand"]
+    lane: deque[WaitingCommand]
     name: str = ""
     request_id: bytes = NO_ID
     inquiry: bytes = b""

@@ -7,12 +7,8 @@ Pure:       no I/O, clock or randomness.
 Checked by: tests/app/state_machine/spanning_commands/test_lock_table.py
 """
 
-from typing import Generic, TypeVar
 
-T = TypeVar("T")
-
-
-class RangeIndex(Generic[T]):
+class RangeIndex[T]:
     """Items, each with the range `start <= key < stop`. `by_length` is empty if there are none."""
 
     def __init__(self) -> None:

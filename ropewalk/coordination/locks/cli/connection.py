@@ -83,7 +83,7 @@ def _failure(error: RopewalkError, url: str) -> click.ClickException:
 
 
 async def tell_changes(
-    changes: AsyncGenerator[Change, None], words: Callable[[Change], str], *, count: int | None, as_json: bool
+    changes: AsyncGenerator[Change], words: Callable[[Change], str], *, count: int | None, as_json: bool
 ) -> None:
     """Print each change, and stop after `count` of them if it is given."""
     printed = 0

@@ -50,7 +50,7 @@ class _Party(NamedTuple):
     identifiers: frozenset[tuple[str, str]]
     names: frozenset[str]
 
-    def is_same(self, other: "_Party") -> bool:
+    def is_same(self, other: _Party) -> bool:
         # Some sources make up a UUID for each document.
         own, others = ({system for system, it in each.identifiers if "urn:uuid:" not in it} for each in (self, other))
         return bool(self.identifiers & other.identifiers or (not own & others and self.names & other.names))
@@ -80,7 +80,7 @@ class Summary:
         self.unstated = {each for each in LISTS if _is_unstated(each, composition, [*entries.values()])}
         """The types about which the document says that it has no information."""
 
-    def relation(self, other: "Summary") -> Relation:
+    def relation(self, other: Summary) -> Relation:
         """Return whether the other document is of this one's series."""
         if not is_same_concept(self._type, other._type):
             return Relation.OTHER

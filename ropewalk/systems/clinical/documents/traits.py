@@ -32,7 +32,7 @@ class _Name(NamedTuple):
     given: tuple[str, ...]
     text: tuple[str, ...]
 
-    def fits(self, other: "_Name") -> bool:
+    def fits(self, other: _Name) -> bool:
         """Return True if the two may be one person's. One may lack middle names, or have only their initials."""
         if self.given and other.given:
             middle_names = zip(self.given[1:], other.given[1:], strict=False)
@@ -59,7 +59,7 @@ class Traits(NamedTuple):
     identifiers: Mapping[str, frozenset[str]]
 
     @classmethod
-    def of(cls, person: Resource) -> "Traits":
+    def of(cls, person: Resource) -> Traits:
         """Read a valid resource of one of the types in `PEOPLE`."""
         identifiers: dict[str, frozenset[str]] = {}
         for each in person.get("identifier", ()):
@@ -77,7 +77,7 @@ class Traits(NamedTuple):
             identifiers,
         )
 
-    def completed(self, earlier: "Traits") -> "Traits":
+    def completed(self, earlier: Traits) -> Traits:
         """Return these traits, with the unknown ones taken from an earlier version."""
         return Traits(
             earlier.birth_date if earlier.birth_date.startswith(self.birth_date) else self.birth_date,
@@ -87,18 +87,18 @@ class Traits(NamedTuple):
             {**earlier.identifiers, **self.identifiers},
         )
 
-    def merged(self, replaced: "Traits") -> "Traits":
+    def merged(self, replaced: Traits) -> Traits:
         """Return these traits, with the names and identifiers of a registration that was merged into this one."""
         identifiers = dict(self.identifiers)
         for system, values in replaced.identifiers.items():
             identifiers[system] = identifiers.get(system, frozenset()) | values
         return self._replace(names=self.names | replaced.names, identifiers=identifiers)
 
-    def shares_identifier(self, other: "Traits") -> bool:
+    def shares_identifier(self, other: Traits) -> bool:
         """Return True if the two have an equal value in some system."""
         return any(not values.isdisjoint(other.identifiers.get(it, ())) for it, values in self.identifiers.items())
 
-    def differences(self, other: "Traits") -> list[str]:
+    def differences(self, other: Traits) -> list[str]:
         """Return the names of the elements in which the two contradict each other."""
         shorter, longer = sorted((self.birth_date, other.birth_date), key=len)
         names = [*product(self.names, other.names)]

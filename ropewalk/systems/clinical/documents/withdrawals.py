@@ -47,7 +47,7 @@ class DocumentHeader(NamedTuple):
     is_error: bool
 
     @classmethod
-    def of(cls, document: DocumentBundle) -> "DocumentHeader":
+    def of(cls, document: DocumentBundle) -> DocumentHeader:
         """Read the header of a document. Only its first entry counts."""
         composition = document.resources[0]
         relations = [each for each in composition.get("relatesTo", ()) if each.get("code") == "replaces"]
@@ -63,7 +63,7 @@ class DocumentHeader(NamedTuple):
         """The document's age at its source."""
         return Origin("", lastUpdated=self.time).age
 
-    def withdraws(self, other: "DocumentHeader", name: str) -> bool:
+    def withdraws(self, other: DocumentHeader, name: str) -> bool:
         """Return True if this document means another by a `name`. Its own names mean no later version."""
         if name not in self.names or other.age.is_before(self.age):
             return True

@@ -355,7 +355,7 @@ class Moment(NamedTuple):
     time_ms: int
     zone_minutes: int | None
 
-    def against(self, other: "Moment") -> int:
+    def against(self, other: Moment) -> int:
         """Return the milliseconds from `other` to this moment. Local times are compared unless both have a zone."""
         if self.zone_minutes is None or other.zone_minutes is None:
             return self.time_ms - other.time_ms + ((self.zone_minutes or 0) - (other.zone_minutes or 0)) * MINUTE_MS

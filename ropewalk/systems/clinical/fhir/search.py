@@ -153,7 +153,7 @@ class Chain(NamedTuple):
 
     parameter: str
     link: Include
-    searches: tuple["Search", ...]
+    searches: tuple[Search, ...]
     is_reverse: bool = False
     identifies: bool = False
 

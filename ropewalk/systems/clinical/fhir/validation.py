@@ -72,10 +72,10 @@ def _check_resource(value: Any) -> _Faults | None:
     return [(".resourceType", "structure", text)]
 
 
-_TYPES: Final[dict[str, "_Type"]] = {}
+_TYPES: Final[dict[str, _Type]] = {}
 
 
-def _type(name: str) -> "_Type":
+def _type(name: str) -> _Type:
     """Return a type's validator, cached because types can be recursive."""
     found = _TYPES.get(name)
     if found is None:

@@ -52,7 +52,7 @@ class Manifest(NamedTuple):
     salt: bytes
 
     @classmethod
-    def decode(cls, content: bytes) -> "Manifest":
+    def decode(cls, content: bytes) -> Manifest:
         """Parse the content of a manifest."""
         end = len(content) - len(content) % _DIGEST_BYTES
         return cls([content[at : at + _DIGEST_BYTES].hex() for at in range(0, end, _DIGEST_BYTES)], content[end:])

@@ -100,7 +100,7 @@ class _Rule(NamedTuple):
     actors: frozenset[str] = frozenset()
     purposes: frozenset[str] = frozenset()
     actions: frozenset[str] = frozenset()
-    exceptions: tuple["_Rule", ...] = ()
+    exceptions: tuple[_Rule, ...] = ()
 
     def all_actors(self) -> frozenset[str]:
         return self.actors.union(*(each.all_actors() for each in self.exceptions))
@@ -112,7 +112,7 @@ class _Rule(NamedTuple):
         actors = self.actors or inherited
         return frozenset(actors if self.denies else ()).union(*(it.denied_actors(actors) for it in self.exceptions))
 
-    def extended(self, who: str, affiliations: frozenset[str]) -> "_Rule":
+    def extended(self, who: str, affiliations: frozenset[str]) -> _Rule:
         """Return this provision with `who` as an actor wherever one of its affiliations is."""
         actors = self.actors | {who} if self.actors & affiliations else self.actors
         exceptions = tuple([each.extended(who, affiliations) for each in self.exceptions])

@@ -53,7 +53,7 @@ class Name(NamedTuple):
     value: str
     system: str | None = None
 
-    def is_among(self, names: Iterable["Name"]) -> bool:
+    def is_among(self, names: Iterable[Name]) -> bool:
         """Return True if one of `names` may mean the same resource."""
         return any(
             each.value == self.value and (each.system == self.system or "" in (each.system, self.system))

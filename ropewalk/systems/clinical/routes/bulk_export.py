@@ -153,7 +153,7 @@ class Export:
             text = f"Consents deny access, so records were left out. Patients affected: {count}."
             self.issues.append(Problem("", "suppressed", text, "warning"))
 
-    async def _find_supporting(self, members: frozenset[str] | None, supporting: "_KeySet") -> None:
+    async def _find_supporting(self, members: frozenset[str] | None, supporting: _KeySet) -> None:
         """Collect the supporting resources that the patients' records refer to, directly or through each other."""
         service, host = self.caller.service, re.escape(self.caller.base.partition("://")[2]).encode()
         link = re.compile(rb'"(?:reference|url)":"(?:https?://%b/)?((?:%b)/[A-Za-z0-9.-]{1,64})["/]' % (host, _TYPES))
@@ -286,7 +286,7 @@ class Export:
         return not self._selection.of_patients or _belongs(key, versions, self._selection.members, self._supporting)
 
 
-def _belongs(key: str, versions: Versions, members: frozenset[str] | None, supporting: "_KeySet") -> bool:
+def _belongs(key: str, versions: Versions, members: frozenset[str] | None, supporting: _KeySet) -> bool:
     """Return True if a record is about one of `members`, or any patient if that is None, or is a supporting one."""
     patients = versions[0].patients
     if not patients:

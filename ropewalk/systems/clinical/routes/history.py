@@ -84,7 +84,7 @@ async def read_changes(caller: FhirRequest) -> Response:
     return fhir_response(caller.tagged(bundle), token=token)
 
 
-async def _page(steps: AsyncGenerator[_Step, None], count: int) -> tuple[list[Stored], str]:
+async def _page(steps: AsyncGenerator[_Step], count: int) -> tuple[list[Stored], str]:
     """Return the versions of a page, and the cursor of the next page or an empty string."""
     found, size, taken = list[Stored](), 0, 0
     async with aclosing(steps):
@@ -99,7 +99,7 @@ async def _page(steps: AsyncGenerator[_Step, None], count: int) -> tuple[list[St
 
 async def _steps(
     service: ServiceHandle, cursor: str, *, last: int, prefix: str, since_ms: int
-) -> AsyncGenerator[_Step, None]:
+) -> AsyncGenerator[_Step]:
     """Yield the history from a cursor on. Raises Refused if the cursor is invalid."""
     parts = _CURSOR.fullmatch(cursor)
     if parts is None or int(parts[1]) > last + (parts[2] is None):
@@ -129,7 +129,7 @@ async def _steps(
 
 async def _before_gap(
     service: ServiceHandle, number: int, after: str, *, last: int, prefix: str, since_ms: int
-) -> AsyncGenerator[_Step, None]:
+) -> AsyncGenerator[_Step]:
     """Yield the stored versions that are older than the event `number`, in key order after the key `after`."""
     oldest = await anext(changes_back(service, number, prefix=prefix), None) if number <= last else None
     listed = {(key, each.id) for key, each in oldest.versions} if isinstance(oldest, Arrived) else set()

@@ -35,7 +35,7 @@ class ConsentScreen:
         self._withheld: dict[str, None] = {}
 
     @classmethod
-    def of(cls, caller: FhirRequest, store: InvertedIndex) -> "ConsentScreen | None":
+    def of(cls, caller: FhirRequest, store: InvertedIndex) -> ConsentScreen | None:
         """Return the screen for a caller's search, or None if no consent can hide a record."""
         applies = caller.asked.who and caller.asked.why != EMERGENCY and store.count(_CONSENTS, limit=1)
         return cls(caller, store) if applies else None

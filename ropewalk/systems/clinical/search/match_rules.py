@@ -100,7 +100,7 @@ class Demographics(NamedTuple):
     is_multiple: bool
 
     @classmethod
-    def of(cls, patient: Resource) -> "Demographics":
+    def of(cls, patient: Resource) -> Demographics:
         """Read a valid Patient. Placeholders, such as the identifier 000-00-0000, count as absent."""
         names, addresses, contacts = (patient.get(each, [])[:_VALUES_MAX] for each in ("name", "address", "telecom"))
         identifiers = [each for each in patient.get("identifier", [])[:_IDENTIFIERS_MAX] if "system" in each]

@@ -305,10 +305,10 @@ class _Marks(NamedTuple):
     line: str = ""
 
     @classmethod
-    def of(cls, progress: IndexProgress) -> "_Marks":
+    def of(cls, progress: IndexProgress) -> _Marks:
         return cls(*progress.base.split("/"))
 
-    def moved(self, events: Sequence[NumberedEvent], lines: Sequence[Line], *, after: int) -> "_Marks":
+    def moved(self, events: Sequence[NumberedEvent], lines: Sequence[Line], *, after: int) -> _Marks:
         """Return the checksums after indexing `lines`, and `events` up to the number `after`."""
         event = next((_mark_of(each.event) for each in events if each.number == after), self.event)
         return _Marks(self.base, event, _mark_of(lines[-1]) if lines else self.line)

@@ -6,7 +6,7 @@ Checked by: tests/systems/clinical/test_routes.py
 import zlib
 from collections.abc import AsyncIterator, Callable
 from http import HTTPStatus
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from starlette.requests import Request
 
@@ -19,8 +19,6 @@ from ropewalk.systems.clinical.fhir.validation import check
 from ropewalk.systems.clinical.limits import RESOURCE_BYTES_MAX
 from ropewalk.systems.clinical.machine.versions import is_version_id
 from ropewalk.systems.clinical.site.outcomes import Refused, refused
-
-T = TypeVar("T")
 
 _GZIP: Final = 16 + zlib.MAX_WBITS
 """The `wbits` value that makes zlib expect a gzip header."""
@@ -74,14 +72,14 @@ def _unpacked(body: bytes, bytes_max: int) -> bytes:
     return found
 
 
-def _inflated(reading: "zlib._Decompress", compressed: bytes, bytes_max: int) -> bytes:
+def _inflated(reading: zlib._Decompress, compressed: bytes, bytes_max: int) -> bytes:
     try:
         return reading.decompress(compressed, bytes_max)
     except zlib.error as error:
         raise refused(HTTPStatus.BAD_REQUEST, f"This body is not gzip: {error}.") from error
 
 
-def _check_ended(reading: "zlib._Decompress") -> None:
+def _check_ended(reading: zlib._Decompress) -> None:
     if not reading.eof:
         raise refused(HTTPStatus.BAD_REQUEST, "This body is not whole: its gzip data ends too early.")
 
@@ -103,7 +101,7 @@ def value_in(body: bytes) -> Any:
     return _read(body, read_value)
 
 
-def _read(body: bytes, reading: Callable[[bytes], T]) -> T:
+def _read[T](body: bytes, reading: Callable[[bytes], T]) -> T:
     if not body.strip():
         raise refused(HTTPStatus.BAD_REQUEST, "This request needs a body in JSON, and has none.")
     try:

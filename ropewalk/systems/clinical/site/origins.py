@@ -29,7 +29,7 @@ class Age(NamedTuple):
     time_ms: int | None = None
     number: int | None = None
 
-    def is_before(self, other: "Age") -> bool:
+    def is_before(self, other: Age) -> bool:
         """Return True if the other version is certain to be newer."""
         for own, others in zip(self, other, strict=True):
             if own is not None and others is not None and own != others:

@@ -48,7 +48,7 @@ class StrongPolicy(msgspec.Struct, frozen=True):
     retired: frozenset[str] = frozenset()
 
     @classmethod
-    def parse(cls, strong: Iterable[str], retired: Collection[str]) -> "StrongPolicy":
+    def parse(cls, strong: Iterable[str], retired: Collection[str]) -> StrongPolicy:
         """Parse rules of the form TYPE or TYPE=SITE. Raises Rejected if one is invalid.
 
         Slots are always strong, since two sites could otherwise book one.

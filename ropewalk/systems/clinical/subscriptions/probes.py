@@ -82,7 +82,7 @@ class Prober:
         await asyncio.sleep(until_s - now_s())
         return None
 
-    async def _probes(self, until_s: float) -> AsyncGenerator[Probe, None]:
+    async def _probes(self, until_s: float) -> AsyncGenerator[Probe]:
         now_s = asyncio.get_running_loop().time
         if self._refused:
             self._refused.rotate(-1)

@@ -5,7 +5,7 @@ Checked by: tests/systems/commerce/catalogue/test_csv_routes.py, test_reimports.
 
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -28,8 +28,6 @@ from ropewalk.systems.commerce.stock.messages import (
     Sales,
     Stock,
 )
-
-T = TypeVar("T")
 
 
 class BulkWriter:
@@ -109,7 +107,7 @@ async def currency_of(shop: ServiceHandle, *, level: ReadLevel = STRONG, deadlin
     return str(seen["shop"]["currency"])
 
 
-def by_partition(stock: ServiceHandle, values: Mapping[str, T]) -> Mapping[int, dict[str, T]]:
+def by_partition[T](stock: ServiceHandle, values: Mapping[str, T]) -> Mapping[int, dict[str, T]]:
     """Divide a mapping whose keys are SKUs by their partitions."""
     if values and len(stock.partitions) == 1:
         return {0: {**values}}

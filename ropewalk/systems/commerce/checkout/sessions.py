@@ -12,7 +12,7 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from http import HTTPStatus
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 import msgspec
 from starlette.requests import Request as HttpRequest
@@ -75,8 +75,6 @@ from ropewalk.systems.commerce.checkout.tax import taxed_address, with_tax
 from ropewalk.systems.commerce.checkout.tax_index import LocalTax, UnclearAddress
 from ropewalk.systems.commerce.currencies import USUAL_DECIMALS, decimals_of, repricing_advice
 from ropewalk.systems.commerce.stock.messages import GetStock, Policy, Stock
-
-T = TypeVar("T")
 
 _TRIES: Final = 5
 """Maximum attempts to price and store a checkout that is being changed concurrently."""
@@ -528,7 +526,7 @@ async def _completed(service: ServiceHandle, id_: str, *, deadline_s: float) -> 
     return await _checkout(service, id_, deadline_s=deadline_s)
 
 
-async def _told(service: ServiceHandle, command: msgspec.Struct, kind: type[T], *, deadline_s: float) -> T:
+async def _told[T](service: ServiceHandle, command: msgspec.Struct, kind: type[T], *, deadline_s: float) -> T:
     """Submit a command, and return its reply as `kind`. Raises Problem if it is refused."""
     reply = (await service.call(command, deadline_s=deadline_s)).value
     if isinstance(reply, Refused):
@@ -536,7 +534,7 @@ async def _told(service: ServiceHandle, command: msgspec.Struct, kind: type[T], 
     return msgspec.convert(reply, kind)
 
 
-async def read(http: HttpRequest, kind: type[T]) -> tuple[T, messages.Asking | None]:
+async def read[T](http: HttpRequest, kind: type[T]) -> tuple[T, messages.Asking | None]:
     """Return a request's parsed body, and its idempotency key and digest, or None without a key.
 
     Null members are treated as absent, since many clients send null for missing values.

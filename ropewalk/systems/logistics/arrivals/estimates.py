@@ -15,7 +15,7 @@ Checked by: tests/systems/logistics/arrivals/test_estimates.py
 """
 
 from collections.abc import Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -26,8 +26,6 @@ from ropewalk.systems.logistics.arrivals.limits import (
     PACES_KEPT,
     PROGRESS_M_MIN,
 )
-
-T = TypeVar("T")
 
 _MS: Final = 1_000
 _DISTANCES: Final = 26
@@ -154,7 +152,7 @@ def ahead_of(left_ms: int) -> int:
     return sum(left_ms > limit_s * _MS for limit_s in AHEAD_S)
 
 
-def _without(values: tuple[T, ...], value: T) -> tuple[T, ...]:
+def _without[T](values: tuple[T, ...], value: T) -> tuple[T, ...]:
     """Return the values without one occurrence of `value`."""
     place = values.index(value) if value in values else len(values)
     return values[:place] + values[place + 1 :]
@@ -167,6 +165,6 @@ def _earlier_ms(past: Past, metres: int) -> int | None:
     return metres * sum(each.time_ms for each in trips) // total if total else None
 
 
-def _nearest(known: Sequence[Sequence[T]], wanted: int) -> Sequence[T]:
+def _nearest[T](known: Sequence[Sequence[T]], wanted: int) -> Sequence[T]:
     """Return `known[wanted]`, or the nearest non-empty element if that one is empty."""
     return min(enumerate(known), key=lambda each: (not each[1], abs(each[0] - wanted)))[1]

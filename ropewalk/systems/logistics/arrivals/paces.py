@@ -31,7 +31,7 @@ class Total(msgspec.Struct, frozen=True, array_like=True, gc=False):
     time_ms: int = 0
     amount: int = 0
 
-    def plus(self, time_ms: int, amount: int) -> "Total":
+    def plus(self, time_ms: int, amount: int) -> Total:
         """Add an observation. At `LEGS_KEPT`, the earlier ones lose half of their weight."""
         divisor = 2 if self.count >= LEGS_KEPT else 1
         return Total(self.count // divisor + 1, self.time_ms // divisor + time_ms, self.amount // divisor + amount)
@@ -43,7 +43,7 @@ class LegTotals(msgspec.Struct, frozen=True, tag="l"):
     drives: tuple[Total, ...] = (Total(),) * (len(LEG_CLASSES_M) + 1)
     stays: Total = Total()
 
-    def plus(self, metres: int, driven_ms: int, stay_ms: int | None) -> "LegTotals":
+    def plus(self, metres: int, driven_ms: int, stay_ms: int | None) -> LegTotals:
         """Add a leg, with the stay before it if it began at a stop."""
         drives = list(self.drives)
         index = bisect(LEG_CLASSES_M, metres)

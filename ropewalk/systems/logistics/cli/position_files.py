@@ -112,7 +112,7 @@ def _converted(records: Callable[[], Iterator[Record]], defaults: Defaults) -> I
         raise Rejected(f"The file has no positions. {_FORMATS}")
 
 
-def _fix_of(record: Mapping[str, Any], defaults: Defaults, times: "_TimeReader") -> dict[str, Any] | None:
+def _fix_of(record: Mapping[str, Any], defaults: Defaults, times: _TimeReader) -> dict[str, Any] | None:
     """Return the line for a record, or None if it has no time. Raises ValueError with the cause if it is invalid."""
     names = fields_named(tuple(record))
     numbers = {

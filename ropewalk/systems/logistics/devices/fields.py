@@ -6,7 +6,6 @@ Checked by: tests/systems/logistics/devices/test_formats.py
 
 import math
 from collections.abc import Callable
-from typing import TypeVar
 
 import msgspec
 
@@ -14,8 +13,6 @@ from ropewalk.http import bad_request
 from ropewalk.systems.logistics.tracks.limits import DEVICE_CHARACTERS_MAX
 from ropewalk.systems.logistics.tracks.messages import Fix
 from ropewalk.text import decode
-
-T = TypeVar("T")
 
 OnInvalid = Callable[[Fix], None]
 """A callback for a GPS fix that its device has marked as invalid."""
@@ -50,7 +47,7 @@ def check_device(device: str) -> None:
         raise bad_request(f"The device has no name, or one of more than {DEVICE_CHARACTERS_MAX} characters.")
 
 
-def decoded(decoder: "msgspec.json.Decoder[T]", body: bytes) -> T:
+def decoded[T](decoder: msgspec.json.Decoder[T], body: bytes) -> T:
     """Decode a JSON report. Raises Problem (400) if it can't be read.
 
     Unknown fields are ignored, since devices send many.

@@ -87,7 +87,7 @@ class Shapes:
         self._edges = [[_edges(polygon) for polygon in _polygons(each)] for each in shapes]
         self._boxes = np.array([_box(each) for each in shapes]).reshape(-1, 4).T
 
-    def changed(self, place: int, shape: Shape) -> "Shapes":
+    def changed(self, place: int, shape: Shape) -> Shapes:
         """Return a copy with the shape at index `place` replaced, or appended if that is past the end."""
         only, changed = Shapes([shape]), Shapes([])
         changed._shapes = [*self._shapes[:place], shape, *self._shapes[place + 1 :]]

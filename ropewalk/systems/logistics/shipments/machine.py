@@ -21,7 +21,7 @@ from collections.abc import Iterable
 from collections.abc import Set as AbstractSet
 from functools import cache
 from itertools import islice
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 import msgspec
 
@@ -86,8 +86,6 @@ _S: Final = 10**9
 _DAY_NS: Final = 86_400 * _S
 
 _DELIVERED: Final = RANKS.index(messages.Status.DELIVERED)
-
-_T = TypeVar("_T", Step, Link)
 
 
 def apply(state: Values, entry: Entry[messages.Command | messages.Message]) -> Applied[Value]:
@@ -412,7 +410,7 @@ class _Capturing:
         return self.writes.get(key) or self._stored(key)
 
 
-def _updated(before: tuple[_T, ...], new: _T | None, withdrawn: str | None) -> tuple[_T, ...]:
+def _updated[T: (Step, Link)](before: tuple[T, ...], new: T | None, withdrawn: str | None) -> tuple[T, ...]:
     """Return sorted steps or links with `new` inserted, or without those of the `withdrawn` event."""
     if withdrawn is not None:
         return tuple([each for each in before if each.event != withdrawn])

@@ -9,7 +9,7 @@ Checked by: tests/systems/logistics/shipments/test_notations.py
 
 from collections.abc import Callable, Iterable
 from functools import lru_cache
-from typing import Final, TypeVar
+from typing import Final
 
 from ropewalk.systems.logistics.shipments.epcis.keys import canonical
 from ropewalk.systems.logistics.shipments.state import (
@@ -24,7 +24,6 @@ from ropewalk.systems.logistics.shipments.state import (
 )
 
 Get = Callable[[str], Value | None]
-_T = TypeVar("_T", int, Step, Link)
 
 _canonical: Final = lru_cache(maxsize=4_096)(canonical)
 
@@ -57,7 +56,7 @@ def merged_nesting(get: Get, epcs: Iterable[str]) -> Nesting:
     return Nesting(_merged(each.parents for each in nestings), _merged(each.contents for each in nestings))
 
 
-def _merged(lists: Iterable[tuple[_T, ...]]) -> tuple[_T, ...]:
+def _merged[T: (int, Step, Link)](lists: Iterable[tuple[T, ...]]) -> tuple[T, ...]:
     return tuple(sorted({item for each in lists for item in each}))
 
 

@@ -134,7 +134,7 @@ class Screen:
         self._doubts.pop(name, None)
         self._last_late.pop(name, None)
 
-    def take_share(self, whole: "Screen", belongs: Callable[[str], bool]) -> None:
+    def take_share(self, whole: Screen, belongs: Callable[[str], bool]) -> None:
         """Take over the history of the devices that belong to this partition."""
         self._doubts = {name: each for name, each in whole._doubts.items() if belongs(name)}
         self._last_late = {name: each for name, each in whole._last_late.items() if belongs(name)}

@@ -84,7 +84,7 @@ class Vehicles:
             return _PLACES.log_of(device), encode_value(ListVisits(device))
         return _TRACKS.log_of(device), encode_message(random.choice((GetNearby(0, 0, 1e8, 9), ListSetAside(9))))
 
-    def judge(self, place: PartitionId) -> "_Judge | None":
+    def judge(self, place: PartitionId) -> _Judge | None:
         return _Judge() if place.service == _TRACKS.name else None
 
     def check(self, cut: Cut) -> None:

@@ -117,7 +117,7 @@ class Record:
 class Batch(NamedTuple):
     """One batch of a file."""
 
-    file: "File"
+    file: File
     place: int
 
     @property
@@ -153,7 +153,7 @@ class Batch(NamedTuple):
 class Batches(Sequence[Batch]):
     """The batches of a file, made on demand."""
 
-    def __init__(self, file: "File") -> None:
+    def __init__(self, file: File) -> None:
         self._file = file
 
     def __len__(self) -> int:

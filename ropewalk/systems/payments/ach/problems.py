@@ -22,7 +22,7 @@ class Code(StrEnum):
 
     sentence: str
 
-    def __new__(cls, value: str, sentence: str) -> "Code":
+    def __new__(cls, value: str, sentence: str) -> Code:
         member = str.__new__(cls, value)
         member._value_ = value
         member.sentence = sentence
@@ -141,7 +141,7 @@ class Problems:
     def warning(self, problem: Problem) -> None:
         _add(self.warnings, problem)
 
-    def extend(self, others: "Problems", *, lines_before: int = 0) -> None:
+    def extend(self, others: Problems, *, lines_before: int = 0) -> None:
         """Add all problems of another collector, whose lines follow `lines_before` others."""
         for own, added in ((self.errors, others.errors), (self.warnings, others.warnings)):
             for problem in added:

@@ -6,11 +6,11 @@ Checked by: tests/systems/payments/processing/test_machine.py
 """
 
 from collections.abc import Sequence
-from typing import Annotated, TypeAlias
+from typing import Annotated
 
 import msgspec
 
-CapCents: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)] | None
+CapCents = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)] | None
 
 
 class Command(msgspec.Struct, frozen=True, tag=True, tag_field="command"):
@@ -134,4 +134,4 @@ class GetTrialBalance(Query, frozen=True):
     """Get total debits and credits, grouped by account purpose."""
 
 
-AnyQuery: TypeAlias = ListInstitutions | ListAccounts | GetAccount | ListOriginators | GetStatement | GetTrialBalance
+AnyQuery = ListInstitutions | ListAccounts | GetAccount | ListOriginators | GetStatement | GetTrialBalance

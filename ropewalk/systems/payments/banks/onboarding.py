@@ -5,7 +5,7 @@ A duplicate command gets `Done(repeated=True)`. A command whose details differ f
 Checked by: tests/systems/payments/banks/test_directory.py
 """
 
-from typing import Final, TypeVar
+from typing import Final
 
 import numpy as np
 
@@ -28,8 +28,6 @@ from ropewalk.systems.payments.codec import Refused
 from ropewalk.systems.payments.ledger.layout import Rows
 from ropewalk.systems.payments.rule_versions import ENTRIES_ARE_DELIVERED, NAMES_ARE_WHOLE
 from ropewalk.text import normalize
-
-E = TypeVar("E", AccountKind, Restriction)
 
 Answer = Done | Refused
 
@@ -221,7 +219,7 @@ def _differences(directory: Directory, slot: int, row: np.void, name: str | None
     ]
 
 
-def _named(names: type[E], name: str) -> E | None:
+def _named[E: (AccountKind, Restriction)](names: type[E], name: str) -> E | None:
     return names.__members__.get(name.upper()) if name == name.lower() else None
 
 

@@ -35,7 +35,7 @@ async def connected_cards(
     *,
     ca: str | Path | None = None,
     client_cert: str | Path | None = None,
-) -> AsyncIterator["CardClient"]:
+) -> AsyncIterator[CardClient]:
     """Connect to an ISO 8583 server until the block ends.
 
     With a `client_cert` it uses TLS, and trusts the authorities in `ca`. They default to ROPEWALK_CLIENT_CERT and

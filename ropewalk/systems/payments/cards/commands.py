@@ -8,7 +8,7 @@ Checked by: tests/systems/payments/cards/test_stories.py
 """
 
 from collections.abc import Sequence
-from typing import Annotated, Final, TypeAlias, cast
+from typing import Annotated, Final, cast
 
 import msgspec
 
@@ -186,7 +186,7 @@ class ReversePart(Reverse, frozen=True):
     replacement_minor: Amount
 
 
-Movement: TypeAlias = Authorise | Complete | Refund | Reverse | ReversePart
+Movement = Authorise | Complete | Refund | Reverse | ReversePart
 
 
 class StandIn(Command, frozen=True):
@@ -201,7 +201,7 @@ class StandIn(Command, frozen=True):
     day_limit_minor: int
 
 
-AnyCommand: TypeAlias = OpenProgramme | IssueCards | StoreSealedKey | BlockCard | ChangeCard | Movement | StandIn
+AnyCommand = OpenProgramme | IssueCards | StoreSealedKey | BlockCard | ChangeCard | Movement | StandIn
 
 
 class Reply(msgspec.Struct, frozen=True, tag=True, tag_field="reply"):
@@ -245,7 +245,7 @@ class CardChanged(Reply, frozen=True):
     card: CardView
 
 
-AnyReply: TypeAlias = CardsDone | CardChanged | Refused | Answer
+AnyReply = CardsDone | CardChanged | Refused | Answer
 
 
 class Query(msgspec.Struct, frozen=True, tag=True, tag_field="query"):
@@ -300,7 +300,7 @@ class GetSealedKey(Query, frozen=True):
     """Get the sealed card key that this partition stores, or an empty text."""
 
 
-AnyQuery: TypeAlias = (
+AnyQuery = (
     ListProgrammes
     | ListCards
     | FindCard

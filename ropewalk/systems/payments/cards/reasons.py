@@ -15,7 +15,7 @@ class Reason(IntEnum):
     code: str
     words: str
 
-    def __new__(cls, number: int, code: str = "", words: str = "") -> "Reason":
+    def __new__(cls, number: int, code: str = "", words: str = "") -> Reason:
         member = int.__new__(cls, number)
         member._value_ = number
         member.code = code

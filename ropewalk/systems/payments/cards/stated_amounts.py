@@ -8,7 +8,6 @@ Checked by: tests/systems/payments/cards/test_billing.py
 """
 
 from collections.abc import Mapping
-from typing import TypeVar
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -19,8 +18,6 @@ from ropewalk.systems.payments.cards.postings import Entry, Made, Purpose, trans
 from ropewalk.systems.payments.cards.state import State
 from ropewalk.systems.payments.rule_versions import CARD_TERMS_ARE_HONOURED, DUPLICATES_MATCH_BY_FIELD_4
 
-_M = TypeVar("_M", bound=Payment | Reverse)
-
 
 def stated_rows(state: State, command: Payment, key: int, institution: int) -> list[Entry]:
     """Return the row that stores an approved message's stated amount, if it has one."""
@@ -29,7 +26,7 @@ def stated_rows(state: State, command: Payment, key: int, institution: int) -> l
     return [postings.index_entry(Purpose.STATED, key, institution, target=command.stated_minor)]
 
 
-def as_first_billed(state: State, command: _M, key: int, known: Mapping[int, Made]) -> _M:
+def as_first_billed[M: Payment | Reverse](state: State, command: M, key: int, known: Mapping[int, Made]) -> M:
     """Return a message as `as_billed` does, if the `known` transfers show that one with its key was approved."""
     first = known.get(transfer_id(Purpose.MOVEMENT, key))
     return (
@@ -39,7 +36,7 @@ def as_first_billed(state: State, command: _M, key: int, known: Mapping[int, Mad
     )
 
 
-def as_billed(state: State, command: _M, original: Made, key: int) -> _M:
+def as_billed[M: Payment | Reverse](state: State, command: M, original: Made, key: int) -> M:
     """Return a message with the amount that its original was billed for, if both state the same in field 4."""
     if command.amount_minor == original.asked or state.rules < CARD_TERMS_ARE_HONOURED:
         return command

@@ -9,7 +9,7 @@ Pure:       no I/O, clock or randomness.
 Checked by: tests/systems/payments/chains/test_chains.py
 """
 
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
@@ -69,7 +69,7 @@ class GiveBack(msgspec.Struct, frozen=True, array_like=True, tag="give_back"):
     transfer: Transfer
 
 
-Message: TypeAlias = Reserve | Release | Pay | TakeBack | Settle | GiveBack
+Message = Reserve | Release | Pay | TakeBack | Settle | GiveBack
 
 _MESSAGES: Final = Coding[Message](CHAINS, Message, name="a message of a chain")
 

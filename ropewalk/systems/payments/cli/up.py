@@ -101,7 +101,7 @@ def payments(
         run_services([with_operations], place, as_json=as_json, beside=beside)
 
 
-def _schemas(folder: Path | None) -> "Schemas | None":
+def _schemas(folder: Path | None) -> Schemas | None:
     """Load the ISO 20022 schemas in a folder. Raises ClickException if a required one is missing."""
     if folder is None:
         return None

@@ -3,7 +3,7 @@
 Checked by: tests/systems/payments/controls/test_controls.py
 """
 
-from typing import Annotated, Final, TypeAlias, cast
+from typing import Annotated, Final, cast
 
 import msgspec
 
@@ -129,9 +129,9 @@ class AccountControls(msgspec.Struct, frozen=True):
     frozen: str
 
 
-AnyCommand: TypeAlias = SetLimits | Freeze | Unfreeze | Reverse
-AnyReply: TypeAlias = Controlled | Refused
-AnyQuery: TypeAlias = ListControls | GetAccountControls | GetReversalState | GetSeal
+AnyCommand = SetLimits | Freeze | Unfreeze | Reverse
+AnyReply = Controlled | Refused
+AnyQuery = ListControls | GetAccountControls | GetReversalState | GetSeal
 
 _COMMANDS: Final = Coding[AnyCommand](CONTROLS, AnyCommand, name="a command about controls")
 _QUERIES: Final = Coding[AnyQuery](CONTROLS, AnyQuery, name="a query about controls")

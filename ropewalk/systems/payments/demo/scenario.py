@@ -380,7 +380,7 @@ def _random_transfers(number: int, high: int) -> Rows:
     return rows
 
 
-def _pieces(items: "Iterator[T] | Sequence[T] | range", size: int) -> Iterator[list[Any]]:
+def _pieces[T](items: Iterator[T] | Sequence[T] | range, size: int) -> Iterator[list[Any]]:
     iterator = iter(items)
     while piece := list(islice(iterator, size)):
         yield piece

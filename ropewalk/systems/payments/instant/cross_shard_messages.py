@@ -16,7 +16,7 @@ MessagePack. Callers can't send these; their commands are in `messages`.
 Checked by: tests/systems/payments/instant/test_cross_shard_messages.py
 """
 
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
@@ -107,7 +107,7 @@ class Noted(msgspec.Struct, frozen=True, tag="noted"):
     posting: Posting | msgspec.UnsetType = msgspec.UNSET
 
 
-AnyMessage: TypeAlias = (
+AnyMessage = (
     Weigh | Verdict | Concluded | WeighReturn | ReturnVerdict | ReturnConcluded | AskBack | RecallAnswered | Noted
 )
 

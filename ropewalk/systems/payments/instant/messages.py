@@ -8,7 +8,7 @@ Checked by: tests/systems/payments/instant/test_instant.py
 
 from collections.abc import Sequence
 from enum import StrEnum
-from typing import Annotated, Final, TypeAlias, cast
+from typing import Annotated, Final, cast
 
 import msgspec
 
@@ -135,7 +135,7 @@ class SetPolicy(Command, frozen=True):
     why: str
 
 
-AnyCommand: TypeAlias = (
+AnyCommand = (
     Take
     | TakeCustomerRecall
     | NoteDocument
@@ -171,7 +171,7 @@ class PolicySet(Reply, frozen=True):
     repeated: bool = False
 
 
-AnyReply: TypeAlias = Answered | PolicySet | Refused
+AnyReply = Answered | PolicySet | Refused
 
 
 class Query(msgspec.Struct, frozen=True, tag=True, tag_field="query"):
@@ -270,7 +270,7 @@ class ListDeciders(Query, frozen=True):
     """List the shards that must still decide instant payments for which this shard holds funds."""
 
 
-AnyQuery: TypeAlias = (
+AnyQuery = (
     AskStatus
     | GetPayment
     | FindPayments

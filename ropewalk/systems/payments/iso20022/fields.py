@@ -8,7 +8,7 @@ Checked by: tests/systems/payments/iso20022/test_writer.py
 
 import re
 from collections.abc import Sequence
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from ropewalk.systems.payments.iso20022.limits import REPEATS_MAX
 
@@ -64,7 +64,7 @@ class Several(NamedTuple):
     path: str
     field: str
     made: type
-    layout: "Layout"
+    layout: Layout
     most: int = REPEATS_MAX
 
 
@@ -91,8 +91,8 @@ class DefaultUetr(NamedTuple):
     of: str = ""
 
 
-Field: TypeAlias = Text | Fixed | Money | Texts | Several | Bank | DefaultUetr
-Layout: TypeAlias = Sequence[Field]
+Field = Text | Fixed | Money | Texts | Several | Bank | DefaultUetr
+Layout = Sequence[Field]
 
 
 def field_name(field: Field) -> str:

@@ -10,7 +10,7 @@ Checked by: tests/systems/payments/iso20022/test_reader.py, test_writer.py
 """
 
 from collections.abc import Sequence
-from typing import Annotated, TypeAlias
+from typing import Annotated
 
 import msgspec
 
@@ -202,7 +202,7 @@ class Resolution(msgspec.Struct, frozen=True, tag="camt.029", kw_only=True):
     return_id: str | msgspec.UnsetType = msgspec.UNSET
 
 
-Message: TypeAlias = CreditTransfer | StatusReport | PaymentReturn | StatusRequest | CancellationRequest | Resolution
+Message = CreditTransfer | StatusReport | PaymentReturn | StatusRequest | CancellationRequest | Resolution
 
 
 class Envelope(msgspec.Struct, frozen=True):

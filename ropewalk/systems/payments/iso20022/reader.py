@@ -62,12 +62,12 @@ class Parts:
         self.definition = _definition_of(self.document)
 
     @cached_property
-    def message_places(self) -> "Places":
+    def message_places(self) -> Places:
         """The index of the document's first child, which is the message."""
         return Places(self.document[0])
 
     @cached_property
-    def header_places(self) -> "Places | None":
+    def header_places(self) -> Places | None:
         """The index of the header, if there is one."""
         return None if self.header is None else Places(self.header)
 
@@ -107,7 +107,7 @@ class _Reader:
         self._sender = sender
         self.faults: list[Fault] = []
 
-    def made(self, view: type[T], layout: fields.Layout, places: "Places") -> T | None:
+    def made(self, view: type[T], layout: fields.Layout, places: Places) -> T | None:
         """Parse an XML element into the struct type `view`, by `layout`. Return None if it has errors."""
         known = len(self.faults)
         values: Fields = {
@@ -121,7 +121,7 @@ class _Reader:
             self._read(field, places, values)
         return None if len(self.faults) > known else msgspec.convert(values, view)
 
-    def _read(self, field: fields.Field, places: "Places", values: Fields) -> None:
+    def _read(self, field: fields.Field, places: Places, values: Fields) -> None:
         match field:
             case fields.Text(path, name, kind, is_needed, other_paths):
                 if other_paths:
@@ -147,7 +147,7 @@ class _Reader:
             case fields.DefaultUetr():
                 self._assign_uetr(field, places, values)
 
-    def _read_money(self, field: fields.Money, places: "Places", values: Fields) -> None:
+    def _read_money(self, field: fields.Money, places: Places, values: Fields) -> None:
         first: Amount | None = None
         for path in (field.path, *field.other_paths):
             element = self._one(places, path, is_needed=field.is_needed)
@@ -159,7 +159,7 @@ class _Reader:
             first = first or amount
             _put(values, field.field, first)
 
-    def _assign_uetr(self, rule: fields.DefaultUetr, places: "Places", values: Fields) -> None:
+    def _assign_uetr(self, rule: fields.DefaultUetr, places: Places, values: Fields) -> None:
         ids, bank = cast("list[dict[str, str]]", [values.get(rule.of, values), values[rule.bank]])
         routing, message_id = (rule.of and self._sender) or bank.get("routing", ""), ids.get("message_id", "")
         if given := places.at(rule.path):
@@ -173,7 +173,7 @@ class _Reader:
         else:
             ids["uetr"] = assigned_uetr(routing, message_id)
 
-    def _one(self, places: "Places", path: str, *, is_needed: bool) -> etree._Element | None:
+    def _one(self, places: Places, path: str, *, is_needed: bool) -> etree._Element | None:
         found = places.at(path)
         if len(found) > 1:
             self._object_to_repeat(path, places)
@@ -181,7 +181,7 @@ class _Reader:
             self._object(path, places.root, "it is missing", advice=f"add {path}")
         return found[0] if len(found) == 1 else None
 
-    def _some(self, places: "Places", path: str, most: int = REPEATS_MAX) -> list[etree._Element]:
+    def _some(self, places: Places, path: str, most: int = REPEATS_MAX) -> list[etree._Element]:
         found = places.at(path)
         if len(found) > most:
             what = f"it appears {len(found)} times"
@@ -204,7 +204,7 @@ class _Reader:
         self._object(path, element, what, advice='give an amount like <… Ccy="USD">51.74</…>')
         return None
 
-    def _object_to_repeat(self, path: str, places: "Places") -> None:
+    def _object_to_repeat(self, path: str, places: Places) -> None:
         advice = "send one payment in each message"
         self._object(path, places.at(path)[1], "it appears more than once", advice=advice)
 

@@ -63,7 +63,7 @@ class Expiries:
         """The row numbers of all queued transfers."""
         return np.array([item & (2**64 - 1) for item in self._heap], "i8")
 
-    def take_share(self, whole: "Expiries", before: NDArray[np.int64], now: NDArray[np.int64]) -> None:
+    def take_share(self, whole: Expiries, before: NDArray[np.int64], now: NDArray[np.int64]) -> None:
         """Copy this shard's entries from another ledger's queue, renumbering rows from `before` to `now`."""
         here = dict(zip(before.tolist(), now.tolist(), strict=True))
         numbered = ((item >> 64, here.get(item & (2**64 - 1))) for item in whole._heap)

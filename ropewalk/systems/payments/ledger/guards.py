@@ -177,7 +177,7 @@ class Guards:
         kept = [_piece(words, piece) for piece in range(max(now - PIECES, last - PIECES, 0), last + 1)]
         return sum(amount for amount, _ in kept), sum(count for _, count in kept)
 
-    def take_share(self, whole: "Guards", slots: NDArray[np.int64]) -> None:
+    def take_share(self, whole: Guards, slots: NDArray[np.int64]) -> None:
         """Copy the guards of this shard's accounts from another ledger. `slots` maps old slots to new."""
         kept = [number for number, slot in enumerate(whole._slots) if slots[slot] >= 0]
         here = np.array([slots[whole._slots[number]] for number in kept], "<i8")

@@ -244,7 +244,7 @@ class Ledger:
         """A live view of all accounts, by slot."""
         return self._accounts.rows
 
-    def take_share(self, whole: "Ledger", division: Division) -> list[tuple[int, int]]:
+    def take_share(self, whole: Ledger, division: Division) -> list[tuple[int, int]]:
         """Copy this shard's accounts and transfers from a ledger that is being split (`subledger`).
 
         Returns the (shard, ledger) pairs that have a proxy account here. Raises Rejected if a transfer is pending

@@ -80,7 +80,7 @@ class Guard:
     sides: Sides = NEITHER
     debits: dict[int, Debit] = field(default_factory=dict)
 
-    def limited(self, limit: Limit) -> "Guard":
+    def limited(self, limit: Limit) -> Guard:
         """Return a copy with a new limit."""
         debits = self.debits if limit.window_s == self.limit.window_s else {}
         return replace(self, limit=limit, debits=debits)
@@ -99,11 +99,11 @@ class Guard:
                 return TransferStatus.EXCEEDS_WINDOW_COUNT
         return TransferStatus.CREATED
 
-    def counting(self, transfer: Transfer, amount: int, now: int) -> "Guard":
+    def counting(self, transfer: Transfer, amount: int, now: int) -> Guard:
         """Return a copy that also counts this debit."""
         return replace(self, debits={**self.debits, transfer.id: Debit(now, amount)})
 
-    def giving_back(self, pending: Transfer, amount: int, *, is_whole: bool) -> "Guard":
+    def giving_back(self, pending: Transfer, amount: int, *, is_whole: bool) -> Guard:
         """Return a copy that no longer counts `amount` of a pending debit against the limit.
 
         An imported debit stays counted, since its timestamp is not the time at which it was counted.
@@ -136,7 +136,7 @@ class State:
     balances: list[tuple[int, Account]] = field(default_factory=list)
     guards: dict[int, Guard] = field(default_factory=dict)
 
-    def copy(self) -> "State":
+    def copy(self) -> State:
         """Return an independent copy."""
         return State(
             dict(self.accounts), dict(self.transfers), dict(self.pending), set(self.failed), list(self.balances),

@@ -8,7 +8,7 @@ Checked by: tests/systems/payments/ledger/test_records.py
 from collections.abc import Sequence
 from enum import IntFlag
 from functools import cache
-from typing import Annotated, Any, Final, TypeVar
+from typing import Annotated, Any, Final
 
 import msgspec
 import numpy as np
@@ -72,8 +72,6 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
     meaning: str
     timestamp: Decimal
 
-
-Record = TypeVar("Record", Account, Transfer, Balance)
 
 _SHORT: Final = frozenset({"ledger", "code", "user_data_32", "timeout"})
 _FLAGS: Final[dict[type, type[IntFlag]]] = {Account: AccountFlags, Transfer: TransferFlags}
@@ -156,14 +154,14 @@ def _flags(known: type[IntFlag], names: Sequence[str]) -> int:
         raise Rejected(f"Unknown flag {error.args[0].lower()!r}. Use {names_known}.") from None
 
 
-def _records(kind: type[Record], rows: Rows) -> list[Record]:
+def _records[Record: (Account, Transfer, Balance)](kind: type[Record], rows: Rows) -> list[Record]:
     """Convert rows to records column by column, ten times as fast as row by row."""
     names = kind.__struct_fields__
     columns = [_column(kind, rows, name) for name in names]
     return [kind(**dict(zip(names, values, strict=True))) for values in zip(*columns, strict=True)]
 
 
-def _column(kind: type[Record], rows: Rows, name: str) -> list[Any]:
+def _column[Record: (Account, Transfer, Balance)](kind: type[Record], rows: Rows, name: str) -> list[Any]:
     """Return one field of every row, converted to its JSON form."""
     if f"{name}_low" in (rows.dtype.names or ()):
         words = zip(rows[f"{name}_low"].tolist(), rows[f"{name}_high"].tolist(), strict=True)

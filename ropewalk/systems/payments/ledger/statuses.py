@@ -16,7 +16,7 @@ class Meaning(IntEnum):
 
     meaning: str
 
-    def __new__(cls, number: int, meaning: str = "") -> "Meaning":
+    def __new__(cls, number: int, meaning: str = "") -> Meaning:
         member = int.__new__(cls, number)
         member._value_ = number
         member.meaning = meaning

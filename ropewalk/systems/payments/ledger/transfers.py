@@ -195,7 +195,7 @@ class Transfers:
         self._enter(*spread(rows["id_low"], rows["id_high"]), number | states << STATE_SHIFT)
         self.settle(rows_before=place, entries_before=int(hot.counts[ENTRIES]) - rows.size)
 
-    def use_up(self, others: "Transfers") -> None:
+    def use_up(self, others: Transfers) -> None:
         """Copy another ledger's failed transfer ids, so that they can't be reused here either."""
         failed = FAILED << STATE_SHIFT
         hot = others.hot.entries[: int(others.hot.counts[ENTRIES])]

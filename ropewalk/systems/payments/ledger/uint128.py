@@ -8,22 +8,22 @@ Not given:  resistance to someone who picks ids to collide on purpose; it would 
 Checked by: tests/systems/payments/ledger/test_uint128.py
 """
 
-from typing import Any, TypeAlias
+from typing import Any
 
 import numpy as np
 
 from ropewalk.systems.payments.jit import inlined
 
-Word: TypeAlias = Any
+type Word = Any
 """An unsigned 64-bit integer in compiled code, which Numba's own type inference checks."""
 
-Index: TypeAlias = Any
+type Index = Any
 """A signed 64-bit integer in compiled code."""
 
-Array: TypeAlias = Any
+type Array = Any
 """An array in compiled code."""
 
-Row: TypeAlias = Any
+type Row = Any
 """One row of a structured array in compiled code, its fields read and written by name: `row["flags"]`."""
 
 U0 = np.uint64(0)

@@ -10,7 +10,7 @@ Checked by: tests/systems/payments/processing/test_shards.py
 """
 
 from collections.abc import Sequence
-from typing import Final, TypeAlias, TypeVar, cast
+from typing import Final, cast
 
 import msgspec
 import numpy as np
@@ -224,14 +224,11 @@ class Verdict(msgspec.Struct, frozen=True, array_like=True):
     candidates: Sequence[CandidateView] | None = None
 
 
-_Extended = TypeVar("_Extended", Claim, Verdict, Closed)
-
-
-def for_encoding(message: _Extended) -> _Extended:
+def for_encoding[Extended: (Claim, Verdict, Closed)](message: Extended) -> Extended:
     """Drop the last field if it is None, so that replaying an old record sends the same bytes as it first did."""
     *fields, last = msgspec.structs.astuple(message)
     tag = message.__struct_config__.tag
-    return cast(_Extended, [tag, *fields] if tag else fields) if last is None else message
+    return cast(Extended, [tag, *fields] if tag else fields) if last is None else message
 
 
 class Judged(msgspec.Struct, frozen=True, array_like=True, tag="judged"):
@@ -247,7 +244,7 @@ class Paid(msgspec.Struct, frozen=True, array_like=True, tag="paid"):
     number: int
 
 
-AnyMessage: TypeAlias = (
+AnyMessage = (
     SettleThere
     | JudgeThere
     | PayThere
@@ -261,7 +258,7 @@ AnyMessage: TypeAlias = (
     | FileDecided
     | FilePlaced
 )
-AnyAnswer: TypeAlias = Settled | Judged | Paid
+AnyAnswer = Settled | Judged | Paid
 
 _MESSAGES: Final = Coding[AnyMessage](ACH, AnyMessage, name="a message about ACH")
 

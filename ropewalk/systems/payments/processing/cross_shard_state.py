@@ -4,7 +4,6 @@ Checked by: tests/systems/payments/processing/test_cross_shard_files.py
 """
 
 from collections.abc import Mapping
-from typing import TypeVar
 
 import msgspec
 
@@ -14,8 +13,6 @@ from ropewalk.systems.payments.processing.files import FileKey
 from ropewalk.systems.payments.processing.limits import REFUSALS_KEPT
 from ropewalk.systems.payments.processing.messages import FileError, FileRefused
 from ropewalk.systems.payments.processing.uploads import Uploads
-
-T = TypeVar("T")
 
 
 class Asked(msgspec.Struct):
@@ -108,7 +105,7 @@ class DividedFiles:
         self.refused, self.warnings = dict(saved.refused), dict(saved.warnings)
 
 
-def _keep(answers: dict[bytes, T], name: bytes, answer: T) -> None:
+def _keep[T](answers: dict[bytes, T], name: bytes, answer: T) -> None:
     """Store an ACH file's outcome, and evict the oldest beyond `REFUSALS_KEPT`."""
     answers[name] = answer
     if len(answers) > REFUSALS_KEPT:

@@ -84,7 +84,7 @@ class IncomingFile:
         self._parts = parts
 
     @classmethod
-    def of(cls, content: "bytes | IncomingFile") -> "IncomingFile":
+    def of(cls, content: bytes | IncomingFile) -> IncomingFile:
         return content if isinstance(content, IncomingFile) else cls([content])
 
     def __len__(self) -> int:

@@ -7,7 +7,7 @@ Checked by: tests/systems/payments/processing/test_machine.py
 """
 
 from collections.abc import Sequence
-from typing import Final, TypeAlias, cast
+from typing import Final, cast
 
 import msgspec
 
@@ -96,7 +96,7 @@ class RunWindow(Command, frozen=True, omit_defaults=True):
     known: int | None = None
 
 
-AnyCommand: TypeAlias = (
+AnyCommand = (
     OpenInstitution
     | OpenAccounts
     | OpenOriginator
@@ -163,7 +163,7 @@ class WindowStarted(Reply, frozen=True):
     window: int
 
 
-AnyReply: TypeAlias = Done | Refused | FileRefused | FileAccepted | FileUndecided | WindowStarted
+AnyReply = Done | Refused | FileRefused | FileAccepted | FileUndecided | WindowStarted
 
 
 class ListFiles(Query, frozen=True):
@@ -271,9 +271,9 @@ class GetProgress(Query, frozen=True):
     """Get the outstanding ACH work, and when it is next due."""
 
 
-_AboutFiles: TypeAlias = ListFiles | GetFile | GetSubmission | ListHeld | ListHeldEntries | ListEntries | GetPurposes
-_AboutWindows: TypeAlias = ListWindows | GetWindow | ListReturnFiles | GetReturnFile | ListNotices | GetProgress
-AnyQuery: TypeAlias = AboutBanks | _AboutFiles | _AboutWindows | ListPieces | GetPieces
+_AboutFiles = ListFiles | GetFile | GetSubmission | ListHeld | ListHeldEntries | ListEntries | GetPurposes
+_AboutWindows = ListWindows | GetWindow | ListReturnFiles | GetReturnFile | ListNotices | GetProgress
+AnyQuery = AboutBanks | _AboutFiles | _AboutWindows | ListPieces | GetPieces
 
 
 class OfBank(Query, frozen=True):

@@ -57,7 +57,7 @@ class Legs(NamedTuple):
     file: int
     rows: Rows
 
-    def of(self, chosen: NDArray[np.bool_] | Places) -> "Legs":
+    def of(self, chosen: NDArray[np.bool_] | Places) -> Legs:
         """Return the entries selected by a mask or by indexes."""
         return Legs(self.file, self.rows[chosen])
 

@@ -153,7 +153,7 @@ class _Sought(NamedTuple):
     is_credit: NDArray[np.bool_]
 
     @classmethod
-    def of(cls, file: File, rows: Places, *, opposite: bool) -> "_Sought":
+    def of(cls, file: File, rows: Places, *, opposite: bool) -> _Sought:
         entries = file.entries[rows]
         return cls(
             file.batches["originator"][entries["batch"]],

@@ -7,7 +7,7 @@ Checked by: tests/systems/payments/routes/test_ach.py, test_ach_shards.py, test_
 
 import asyncio
 from collections.abc import Callable, Sequence
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 import msgspec
 from msgspec.structs import replace
@@ -33,8 +33,6 @@ from ropewalk.systems.payments.routes.ach_files import decided
 from ropewalk.systems.payments.routes.ownership import BY_HANDLER, BY_ROUTING
 from ropewalk.systems.payments.routes.requests import ACH, PART, ROUTING, WINDOW, number, read_terms, reads
 from ropewalk.systems.payments.routes.shard_routing import shard_of_command, window_of_all
-
-R = TypeVar("R")
 
 _ACCOUNT: Final = "/institutions/{routing}/accounts/{number}"
 
@@ -90,7 +88,7 @@ class ByHand(msgspec.Struct, frozen=True):
     through_ns: int = 0
 
 
-def _list(
+def _list[R](
     path: str, summary: str, query: Callable[[int, int], object], *, row: type[R], cursor: str = "number"
 ) -> Endpoint[Paged, Page[R]]:
     """Return an endpoint that lists rows by number. `query` takes the `after` number and the limit."""

@@ -132,7 +132,7 @@ class StandIn(StandInView, frozen=True):
     amount_cents: int
 
 
-def _in_cents(kind: Callable[..., A], rows: Sequence[msgspec.Struct]) -> list[A]:
+def _in_cents[A](kind: Callable[..., A], rows: Sequence[msgspec.Struct]) -> list[A]:
     """Convert the machine's rows to API rows, with each amount under both `_minor` and `_cents` names."""
 
     def shown(row: msgspec.Struct) -> A:

@@ -7,7 +7,7 @@ Checked by: tests/systems/payments/routes/test_deliveries.py
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass, field
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -35,8 +35,6 @@ from ropewalk.systems.payments.routes.ledger_reads import homes_of, read
 from ropewalk.systems.payments.routes.ownership import BY_HANDLER, BY_ROUTING, bank_of
 from ropewalk.systems.payments.routes.requests import PART, ROUTING, WINDOW, number, read_terms
 from ropewalk.systems.payments.routes.shard_routing import one_window
-
-T = TypeVar("T")
 
 _READ_S: Final = 30.0
 """The deadline of one read, which outlasts a change of leader."""
@@ -155,7 +153,7 @@ async def _deliveries(service: ServiceHandle, query: ListPieces) -> dict[int, li
     return deliveries
 
 
-async def _ask(service: ServiceHandle, shard: int, query: ListPieces | GetPieces | OfBank, kind: type[T]) -> T:
+async def _ask[T](service: ServiceHandle, shard: int, query: ListPieces | GetPieces | OfBank, kind: type[T]) -> T:
     """Query a shard. Each read has its own deadline, since a download goes at its client's pace."""
     # A local read may not suspend, and a long series of them would hold up all other requests.
     await asyncio.sleep(0)

@@ -17,7 +17,7 @@ from contextlib import AsyncExitStack, suppress
 from functools import partial
 from http import HTTPStatus
 from itertools import chain
-from typing import Final, NamedTuple, TypeVar, cast
+from typing import Final, NamedTuple, cast
 
 from msgspec import UNSET, Struct
 from msgspec.structs import replace
@@ -55,8 +55,6 @@ from ropewalk.systems.payments.iso20022.model import (
 )
 from ropewalk.systems.payments.routes.ownership import bank_of
 from ropewalk.systems.payments.routes.requests import read_terms, write_terms
-
-T = TypeVar("T")
 
 HALF_WAITS_S: Final = 1.0
 """How long a successful response waits for the other shard to post its half of the payment."""
@@ -175,7 +173,7 @@ async def _submit(
 _COMPLETE: Final = LeaderHandler("payments.instant", _complete, body=_RoutedCommand, answer=StatusReport | Resolution)
 
 
-async def look(
+async def look[T](
     service: ServiceHandle, http: HttpRequest, query: AnyQuery, *, kind: type[T], shard: int
 ) -> tuple[T, VectorClock]:
     """Query one shard. Raises Problem (404) if the query names something unknown."""

@@ -11,7 +11,7 @@ Checked by: tests/systems/payments/routes/test_ledger.py, test_shards.py
 """
 
 from collections.abc import Callable, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 import numpy as np
@@ -83,8 +83,6 @@ from ropewalk.systems.payments.routes.cross_shard import create, create_together
 from ropewalk.systems.payments.routes.ledger_reads import list_rows, look_up, place_of, read
 from ropewalk.systems.payments.routes.requests import number, read_terms, write_terms
 from ropewalk.systems.payments.shards.statuses import ShardStatus
-
-R = TypeVar("R")
 
 _GROUP: Final = "ledger"
 _JSON_BYTES_MAX: Final = 8 * COMMAND_BYTES_MAX
@@ -223,7 +221,7 @@ def _look_up(path: str, asked: Asked, *, kind: type, records_of: Callable[[Rows]
     )
 
 
-def _one(
+def _one[R](
     path: str, asked: Asked, *, kind: type[R], records_of: Callable[[Rows], Sequence[R]]
 ) -> Endpoint[GetTransfer, R]:
     """Return the endpoint that shows one row by its id."""
@@ -270,11 +268,11 @@ def _history(path: str, asked: Asked, *, kind: type, records_of: Callable[[Rows]
     return operation_of(_ROUTER.endpoint(path, summary, answer=page_type(kind, page_name), handler=handle))
 
 
-def _page(rows: Sequence[R], limit: int) -> Page[R]:
+def _page[R](rows: Sequence[R], limit: int) -> Page[R]:
     return Page(rows, next_after(rows, limit, cursor="timestamp"))
 
 
-def _filter_of(layout: "np.dtype[np.void]", body: _ListRows | _GetHistory, *, reversed_flag: int) -> Rows:
+def _filter_of(layout: np.dtype[np.void], body: _ListRows | _GetHistory, *, reversed_flag: int) -> Rows:
     """Return a ledger filter for the requested page and order. Raises Problem (400) if they are invalid."""
     check_limit(body.limit, most=ROWS_MAX)
     if body.order not in ("oldest", "newest"):

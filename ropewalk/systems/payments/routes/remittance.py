@@ -10,7 +10,7 @@ Checked by: tests/systems/payments/routes/test_statements.py, test_ach_shards.py
 
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -25,8 +25,6 @@ from ropewalk.systems.payments.iso20022.model import CreditTransfer
 from ropewalk.systems.payments.processing.messages import GetPurposes, encode_query
 from ropewalk.systems.payments.processing.views import PurposeView
 from ropewalk.systems.payments.routes.ledger_reads import homes_of, read
-
-T = TypeVar("T")
 
 _WAITS_S: Final = 1.0
 """How long a statement waits for details from other shards, within the caller's deadline."""
@@ -54,7 +52,7 @@ async def with_purposes(service: ServiceHandle, statement: StatementView, *, ter
     return msgspec.structs.replace(statement, lines=[told(line) for line in statement.lines])
 
 
-def _some(asked: list[T]) -> Iterator[list[T]]:
+def _some[T](asked: list[T]) -> Iterator[list[T]]:
     """Split a list into chunks of `_ASKED_MAX`."""
     for start in range(0, len(asked), _ASKED_MAX):
         yield asked[start : start + _ASKED_MAX]

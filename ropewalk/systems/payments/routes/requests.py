@@ -41,7 +41,6 @@ from ropewalk.systems.payments.routes.ownership import BANK
 from ropewalk.systems.payments.routes.shard_routing import answer_of, shard_of_command
 
 A = TypeVar("A")
-B = TypeVar("B", bound=msgspec.Struct)
 
 _DIGITS_MAX: Final = 39
 """The number of digits in 2^128. Checked first, since `int` raises its own error on very long input."""
@@ -179,7 +178,9 @@ def write_terms(http: HttpRequest, *, usual: Priority = DEFAULT_PRIORITY) -> Cal
     )
 
 
-def reads(body: type[B], *, content: type[msgspec.Struct] | None) -> Callable[[HttpRequest], Awaitable[B]]:
+def reads[B: msgspec.Struct](
+    body: type[B], *, content: type[msgspec.Struct] | None
+) -> Callable[[HttpRequest], Awaitable[B]]:
     """Return a function that builds an endpoint's body from an HTTP request.
 
     It reads the path, and either JSON of type `content` or the query string. Routes that predate their endpoints keep
@@ -204,7 +205,7 @@ def reads(body: type[B], *, content: type[msgspec.Struct] | None) -> Callable[[H
     return read
 
 
-def signed_reader(kind: type[B]) -> Callable[[HttpRequest, bytes], B]:
+def signed_reader[B: msgspec.Struct](kind: type[B]) -> Callable[[HttpRequest, bytes], B]:
     """Return a function that parses a JSON body. For a verified caller, `who` is optional and becomes its name."""
     read: Callable[[bytes], B] = body_decoder(kind)
     if "who" not in kind.__struct_fields__:

@@ -11,7 +11,7 @@ Checked by: tests/systems/payments/routes/test_ach_shards.py
 from collections.abc import Sequence
 from http import HTTPStatus
 from itertools import zip_longest
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -28,7 +28,6 @@ from ropewalk.systems.payments.processing.messages import AnyCommand, AnyQuery, 
 from ropewalk.systems.payments.routes.ledger_reads import homes_of, read, read_all, read_listed, take_cut
 from ropewalk.systems.payments.routes.ownership import bank_of
 
-T = TypeVar("T")
 _Listed = list[dict[str, object]]
 
 ON_ITS_WAY: Final = "on its way"
@@ -54,7 +53,7 @@ def shard_of_command(service: ServiceHandle, command: AnyCommand) -> int:
             return HOUSE
 
 
-async def answer_of(
+async def answer_of[T](
     service: ServiceHandle, query: AnyQuery, terms: CallOptions, *, kind: type[T]
 ) -> tuple[T, VectorClock]:
     """Query the relevant shards and merge their results. Raises Rejected for something unknown."""
@@ -92,21 +91,21 @@ def _encoded(query: AnyQuery, terms: CallOptions) -> bytes:
     return encode_query(query if bank is None else ask_for.OfBank(bank, query))
 
 
-async def _one_shard(
+async def _one_shard[T](
     service: ServiceHandle, query: AnyQuery, terms: CallOptions, *, shard: int, kind: type[T]
 ) -> tuple[T, VectorClock]:
     answer, token = await read(service, shard, _encoded(query, terms), terms=terms)
     return msgspec.msgpack.decode(answer, type=kind), token
 
 
-async def _all_shards(
+async def _all_shards[T](
     service: ServiceHandle, query: AnyQuery, terms: CallOptions, *, kind: type[T]
 ) -> tuple[list[T], VectorClock]:
     answers, token = await read_all(service, _encoded(query, terms), terms=terms, shards=homes_of(service))
     return [msgspec.msgpack.decode(answer, type=kind) for answer in answers], token
 
 
-async def _of_account(
+async def _of_account[T](
     service: ServiceHandle, query: ask_for.GetAccount | ask_for.GetStatement, terms: CallOptions, *, kind: type[T]
 ) -> tuple[T, VectorClock]:
     """Answer a query about one account, including decided cross-shard transfers (`ledger_reads`)."""

@@ -9,7 +9,7 @@ Rows are the ledger's, as bytes. Account ids are in global form.
 Checked by: tests/systems/payments/shards/test_transfers.py
 """
 
-from typing import Final, TypeAlias, cast
+from typing import Final, cast
 
 import msgspec
 
@@ -122,9 +122,9 @@ class CutAnswer(msgspec.Struct, frozen=True, array_like=True):
     taken: dict[str, int]
 
 
-AnyMessage: TypeAlias = Prepare | Decide | Inquire
-AnyReply: TypeAlias = Vote | Outcome
-AnyQuery: TypeAlias = Guarded | IsDecided | Holds | TakeCut
+AnyMessage = Prepare | Decide | Inquire
+AnyReply = Vote | Outcome
+AnyQuery = Guarded | IsDecided | Holds | TakeCut
 
 _COMMANDS: Final = Coding[CreateTogether](SHARDS, CreateTogether, name="a command about transfers between shards")
 _MESSAGES: Final = Coding[AnyMessage](SHARDS, AnyMessage, name="a message between shards")

@@ -94,7 +94,7 @@ class State:
         """Return True if a shard has too many votes outstanding. More requests would fill the outbox."""
         return self.unheard.get(peer, 0) >= self.patience.undecided_max
 
-    def take_share(self, whole: "State") -> None:
+    def take_share(self, whole: State) -> None:
         """Copy this shard's accounts from a shard that is being split.
 
         Raises Rejected if that shard has undecided transactions.

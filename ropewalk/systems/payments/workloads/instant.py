@@ -8,7 +8,7 @@ Checked by: tests/testing/simulation/test_multi_partition.py, tests/testing/cana
 
 from collections.abc import Iterable, Iterator, Sequence
 from random import Random
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -34,9 +34,6 @@ _ANSWERED_PAYMENTS: Final = 4
 _CREATED: Final = "2023-11-14T17:00:00-05:00"
 _NOBODY: Final = "9"
 _WEIGHTS: Final = {"pay": 8, "pay other": 1, "return": 4, "recall": 3, "decide": 3, "decide recall": 2, "policy": 1}
-
-
-_Decision = TypeVar("_Decision", messages.Decide, messages.DecideRecall)
 
 
 class _Seen(NamedTuple):
@@ -289,7 +286,9 @@ def _recall(payment: CreditTransfer, *, case: str) -> model.CancellationRequest:
     )
 
 
-def _decision(kind: type[_Decision], payment: CreditTransfer, random: Random) -> _Decision:
+def _decision[Decision: (messages.Decide, messages.DecideRecall)](
+    kind: type[Decision], payment: CreditTransfer, random: Random
+) -> Decision:
     accept = random.random() < 0.7
     return kind(payment.uetr, accept, "ada", "asked", "" if accept else "NARR")
 

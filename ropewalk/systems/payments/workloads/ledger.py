@@ -68,7 +68,7 @@ class LedgerWorkload:
             return encode(Operation.LOOKUP_ACCOUNTS, ids_of(random.sample((_BANK, *_CUSTOMERS), 2)))
         return encode(Operation.LOOKUP_TRANSFERS, ids_of([random.randint(1, _IDS_MAX) for _ in range(5)]))
 
-    def judge(self) -> "_Judge":
+    def judge(self) -> _Judge:
         return _Judge()
 
 

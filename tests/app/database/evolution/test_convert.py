@@ -33,7 +33,7 @@ def converting(hint, function=lambda x: {"x": x}, target="Row", **options):
 
 @pytest.mark.parametrize("partitions", [1, 4])
 def test_old_fields_are_read_then_renamed_and_dropped_and_then_the_result_is_set(partitions):
-    def to_cents(net: Decimal, tax: "Decimal", state: INSERTED, tip: int = 1, *, unit) -> dict:
+    def to_cents(net: Decimal, tax: "Decimal", state: INSERTED, tip: int = 1, *, unit) -> dict:  # noqa: UP037
         return {"cents": round((net + tax) * unit) + tip, "is_due": state is INSERTED.NEW}
 
     options = {"renamed": {"net": "cents"}, "dropped": ["tax"], "changes": ["cents", "is_due"]}

@@ -32,7 +32,7 @@ def to_cents(x: int):
     return {"x": cents}
 
 
-def reformatted(x: "int") -> dict:
+def reformatted(x: "int") -> dict:  # noqa: UP037
     """Convert euros."""
     # A comment.
     amount: int = int(

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 @dataclass
 class Line:
-    log: "ClassVar[Logger | None]" = None
+    log: "ClassVar[Logger | None]" = None  # noqa: UP037
     units: int = 1
 
 

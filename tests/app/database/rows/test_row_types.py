@@ -214,7 +214,7 @@ class Cheque(Deposit):
 
 class Tree(BaseModel):
     name: Escaped
-    children: list["Tree"] = []
+    children: list["Tree"] = []  # noqa: UP037
 
 
 class Open(BaseModel, extra="allow", use_enum_values=True, frozen=True, strict=True):
@@ -223,7 +223,7 @@ class Open(BaseModel, extra="allow", use_enum_values=True, frozen=True, strict=T
 
 
 @dataclasses.dataclass
-class Box(Generic[T]):
+class Box(Generic[T]):  # noqa: UP046
     item: T
 
 

@@ -301,7 +301,7 @@ def test_a_field_is_not_lost_if_an_alias_reads_its_new_name():
 @dataclass
 class Part:
     name: str
-    parts: "list[Part]" = field(default_factory=list)
+    parts: "list[Part]" = field(default_factory=list)  # noqa: UP037
 
 
 def test_nested_fields_have_paths_and_can_be_lost():

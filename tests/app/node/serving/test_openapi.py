@@ -38,7 +38,7 @@ class Order(pydantic.BaseModel):
 
 @dataclasses.dataclass
 class Tree:
-    children: list["Tree"]
+    children: list["Tree"]  # noqa: UP037
 
 
 app = App("shop")

@@ -113,7 +113,7 @@ def release(change=""):
     @dataclass
     class Seat:
         id: int
-        row: (int | None) if change == "type" else int
+        row: (int | None) if change == "type" else int  # noqa: UP037
         if change == "field":
             price: int = 5
 

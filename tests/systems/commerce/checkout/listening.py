@@ -19,7 +19,7 @@ class Received(NamedTuple):
 @asynccontextmanager
 async def listening_agent(
     events: str = "/events", *, keys: Sequence[object] = ()
-) -> AsyncIterator[tuple[str, "asyncio.Queue[Received]"]]:
+) -> AsyncIterator[tuple[str, asyncio.Queue[Received]]]:
     """Listen at a free port; yield the value of the agent's header UCP-Agent, and the events that it receives.
 
     Its profile has the public `keys`.

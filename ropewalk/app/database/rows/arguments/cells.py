@@ -117,7 +117,7 @@ class Column:
         self._is_open |= len(set(map(type, self._words))) > 1
 
     @cached_property
-    def _item(self) -> "Column":
+    def _item(self) -> Column:
         items: Mapping[str, Any] = next((each["items"] for each in self._choices if each.get("items")), {})
         return Column(items, self._components, is_required=True)
 

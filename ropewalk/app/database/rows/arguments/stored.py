@@ -3,7 +3,7 @@
 Checked by: tests/app/data_tools/test_round_trip.py
 """
 
-from typing import Annotated, Any, Final, TypeAlias, TypeVar
+from typing import Annotated, Any, Final, TypeVar
 
 import msgspec
 
@@ -13,7 +13,7 @@ R = TypeVar("R")
 
 _MARKER: Final = "ropewalk.Stored"
 
-Stored: TypeAlias = Annotated[R, _MARKER]
+Stored = Annotated[R, _MARKER]
 """A row whose validators have already run. Only types and bounds are checked, so its caller must be trusted."""
 
 

@@ -58,7 +58,7 @@ class Form:
 
     is_simple = True
 
-    def __init__(self, cls: Any, *inner: "Form") -> None:
+    def __init__(self, cls: Any, *inner: Form) -> None:
         self.cls, self.inner = cls, inner
         # Names are stored, and Python 3.14 has renamed this class.
         self.class_name: str = "UnionType" if cls is UnionType else cls.__name__
@@ -80,7 +80,7 @@ class Form:
         """Return the error for a value of another type."""
         return WrongType(f"Expected `{self.name}`, got `{type(value).__name__}`")
 
-    def reachable(self, seen: set["Form"]) -> Iterator["Form"]:
+    def reachable(self, seen: set[Form]) -> Iterator[Form]:
         """Yield this form and all inside it."""
         if self not in seen:
             seen.add(self)

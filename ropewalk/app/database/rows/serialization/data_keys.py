@@ -66,7 +66,7 @@ class DataKey:
         return msgspec.json.encode(Envelope(stored, self.id, msgspec.Raw(self.wrapped), digest))
 
 
-_CIPHERS: Final[dict[str, "AESGCM"]] = {}
+_CIPHERS: Final[dict[str, AESGCM]] = {}
 """The keys that this process has made or opened, by id."""
 
 _CHECKSUM_KEYS: Final[dict[str, bytes]] = {}

@@ -71,7 +71,7 @@ class Encoded:
             raise TypeError("Encoded takes two functions from bytes to bytes, as in Encoded(encrypt, decrypt).")
         self.encode, self.decode = encode, decode
 
-    def __deepcopy__(self, _: object) -> "Encoded":
+    def __deepcopy__(self, _: object) -> Encoded:
         # Pydantic copies annotations, and a cipher may not allow that.
         return self
 

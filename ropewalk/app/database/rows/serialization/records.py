@@ -114,7 +114,7 @@ class Forms:
         self.construct: abc.Callable[[Rules, dict[str, Any]], Any] = lambda *_: None
         """Returns an instance with these fields that its own `__init__` has made, or None if that is not to run."""
 
-    def record(self, cls: type) -> "RecordForm":
+    def record(self, cls: type) -> RecordForm:
         """Return the form of a class with fields."""
         if cls not in self.records:
             self.of(cls, False)
@@ -329,7 +329,7 @@ class RecordForm(Form):
         return row
 
     @cached_property
-    def nested(self) -> dict[tuple[str, type], "RecordForm"]:
+    def nested(self) -> dict[tuple[str, type], RecordForm]:
         """The forms of the classes in each field, with the type arguments that they have there."""
         inner = [(name, each) for name, form in self.fields.items() for each in form.reachable(set())]
         return {(name, each.cls): each for name, each in reversed(inner) if isinstance(each, RecordForm)}

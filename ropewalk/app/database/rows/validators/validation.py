@@ -34,7 +34,7 @@ class Changes(NamedTuple):
 class HookRule:
     """A rule for when hooks run, and which of their assignments are stored: see `rows.validators.hooks`."""
 
-    def inside(self, name: str) -> "HookRule":
+    def inside(self, name: str) -> HookRule:
         """Return the rule for the objects in a field."""
         raise NotImplementedError
 

@@ -101,7 +101,7 @@ class Field(msgspec.Struct, frozen=True):
 
     name: str
     text: str = ""
-    fields: Sequence["Field"] = ()
+    fields: Sequence[Field] = ()
 
 
 def event_id(event: Mapping[str, Any], namespaces: Namespaces) -> str:

@@ -37,7 +37,7 @@ class Wrong(Rejected):
         where = "".join([f"[{step}]" if isinstance(step, int) else f".{step}" for step in path]).lstrip(".")
         super().__init__(f"{where}: {reason}" if where else reason)
 
-    def inside(self, step: str | int) -> "Wrong":
+    def inside(self, step: str | int) -> Wrong:
         """Return this error with `step` prepended to its path."""
         return Wrong(self.reason, step, *self.path)
 
