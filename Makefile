@@ -44,7 +44,7 @@ third-tier:  ## further seeds, sizes and variants, and the longest runs on real 
 	@$(call prepare,all-programs)
 	$(PYTEST) --tier third $(TEST)
 
-phases:  ## for .ci/run, which passes the options of tests/phases.py
+phases:  ## for .ci/run, which passes the options of tests/harness/phases.py
 	$(PYTEST) $(TEST)
 
 costs:  ## run tests, and record the costs that decide their tiers: make costs TEST=tests/core
@@ -53,7 +53,7 @@ costs:  ## run tests, and record the costs that decide their tiers: make costs T
 
 # Only root gets programs unasked. For other users, the tests' last lines say what to install.
 first-programs all-programs:
-	@if [ "$$(id -u)" = 0 ] && command -v apt-get > /dev/null; then $(PYTHON) tests/programs.py $(if $(filter first-%,$@),--first-tier) || true; fi
+	@if [ "$$(id -u)" = 0 ] && command -v apt-get > /dev/null; then $(PYTHON) tests/harness/programs.py $(if $(filter first-%,$@),--first-tier) || true; fi
 
 uncompiled: .venv/ready  ## the tests of the compiled modules, with their source instead
 	ROPEWALK_COMPILED=0 $(BIN)/python -m pytest -q -n 2 --dist worksteal tests/app/database/transactions/test_timeouts.py $$($(BIN)/python -m tools.compile --tests)
@@ -70,7 +70,7 @@ quick: compile .venv/collected  ## a sample of the tests, with no outside progra
 	$(BIN)/python -m pytest -q -n 2 --dist worksteal --tier $(if $(TEST),unit $(TEST),quick)
 
 programs:  ## install the outside programs that tests need; uses sudo for Debian's packages
-	@$(PYTHON) tests/programs.py
+	@$(PYTHON) tests/harness/programs.py
 
 # Each worker of pytest would compile the ledger and the tests itself. Errors are shown when the tests run.
 .venv/collected: .venv/ready

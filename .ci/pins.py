@@ -4,7 +4,7 @@
 
 It follows the `# via` comments from the dependencies in pyproject.toml, so there is only one lock file.
 
-Checked by: tests/test_extras.py
+Checked by: tests/package/test_extras.py
 """
 
 import re

@@ -8,7 +8,7 @@ When in doubt raise `OutcomeUnknown`: it is always safe, and a wrong "no" loses 
 `Bug` and `Damaged` stop a partition: the first says that this process is wrong about itself, the second that
 what was stored is not what was written.
 
-Checked by: tests/test_errors.py
+Checked by: tests/package/test_errors.py
 """
 
 import re

@@ -9,7 +9,7 @@ structs, so either all of them run or none. `ROPEWALK_COMPILED=0` runs the sourc
 
 Promise:    no extension runs if any file that the build read has changed. `__file__` is the source either way.
 Not given:  frames. A compiled function is in tracebacks, but not on the stack that `sys._getframe` and profilers see.
-Checked by: tests/test_extensions.py
+Checked by: tests/package/test_extensions.py
 """
 
 import os

@@ -3,7 +3,7 @@
 Ropewalk is not on PyPI, so a command that named it could install somebody else's package. These commands name the
 missing packages themselves, which works for a clone, a wheel and a git URL alike.
 
-Checked by: tests/test_extras.py
+Checked by: tests/package/test_extras.py
 """
 
 import shlex

@@ -9,7 +9,7 @@ imported on first use. For the same reason this module reads `entry_points.txt` 
 
 Promise:    a plug-in that can't be loaded raises Rejected, with its name and the cause.
 Not given:  packages in zip files, or that only a custom import hook can find.
-Checked by: tests/test_plugins.py
+Checked by: tests/package/test_plugins.py
 """
 
 import os

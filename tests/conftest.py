@@ -9,9 +9,9 @@ import sys
 import pytest
 from hypothesis import settings
 
-from tests.local_key import LOCAL_KEY
+from tests.support.local_key import LOCAL_KEY
 
-pytest_plugins = ["tests.requirements", "tests.tiers", "tests.phases"]
+pytest_plugins = ["tests.harness.requirements", "tests.harness.tiers", "tests.harness.phases"]
 
 # Hundreds of processes read the bytecode that this one leaves, also where Python is told to leave none.
 sys.dont_write_bytecode = False

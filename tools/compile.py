@@ -7,7 +7,7 @@
 `CC`, `CFLAGS`, `LDFLAGS` and `ARCHFLAGS` are honoured. Extensions are cached in `$XDG_CACHE_HOME/ropewalk/extensions`
 under a digest of all their inputs, so clones and repeated installs share them. `ropewalk.extensions` loads them.
 
-Checked by: tests/test_extensions.py
+Checked by: tests/package/test_extensions.py
 """
 
 import argparse

@@ -2,7 +2,7 @@
 
 So importing one module of a package doesn't load all others, and the command line starts quickly.
 
-Checked by: tests/test_public_api.py
+Checked by: tests/package/test_public_api.py
 """
 
 import ast

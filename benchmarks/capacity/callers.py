@@ -10,7 +10,7 @@ from typing import cast
 from urllib.parse import urlsplit
 
 from benchmarks.capacity.loads import Load
-from benchmarks.serving import Served
+from benchmarks.servers.serving import Served
 
 _RETRY_S = 0.02
 _REPEATED = (b"429", b"503", b"504")

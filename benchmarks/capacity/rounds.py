@@ -17,8 +17,8 @@ from benchmarks.capacity.loads import Load
 from benchmarks.capacity.shapes import POLL_S, Deployment, Shape, deploy
 from benchmarks.capacity.slow_clock import SlowClock
 from benchmarks.measures import PROCESSOR, Setting
-from benchmarks.processes import children_of, processor_s
-from benchmarks.serving import ROOT
+from benchmarks.servers.processes import children_of, processor_s
+from benchmarks.servers.serving import ROOT
 from ropewalk.host.open_files import raise_open_files
 
 _CONTROLS = 2

@@ -20,13 +20,13 @@ import msgspec
 from benchmarks.capacity.callers import Callers
 from benchmarks.capacity.loads import Load
 from benchmarks.capacity.slow_clock import SlowClock
-from benchmarks.debian import program
 from benchmarks.measures import Setting
-from benchmarks.processes import children_of, processor_s
 from benchmarks.rows import postgresql
 from benchmarks.rows.scaling import running_cluster
 from benchmarks.scale_out import players
-from benchmarks.serving import ROOT, Served, served
+from benchmarks.servers.debian import program
+from benchmarks.servers.processes import children_of, processor_s
+from benchmarks.servers.serving import ROOT, Served, served
 from ropewalk.advice.measurement.postgresql import USER
 from ropewalk.runtime.cluster import Member
 

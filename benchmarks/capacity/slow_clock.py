@@ -7,7 +7,7 @@ import time
 from collections.abc import Iterable
 from pathlib import Path
 
-from benchmarks.debian import program
+from benchmarks.servers.debian import program
 
 _SINCE_NS, _FACTOR, _CHECKPOINTS, _FIRST_COUNTER = range(4)
 _COUNTERS = 1 << 22

@@ -11,7 +11,7 @@ from functools import partial
 from http import HTTPStatus
 from uuid import uuid4
 
-from benchmarks.http_callers import Connection, call_for
+from benchmarks.loads.http_callers import Connection, call_for
 
 SIMULATED = "mock_payment_handler"
 """The handler of simulated payments."""

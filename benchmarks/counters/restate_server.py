@@ -17,9 +17,9 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Final
 
-from benchmarks import peers
-from benchmarks.debian import program
-from benchmarks.serving import ROOT, Served
+from benchmarks.servers import peers
+from benchmarks.servers.debian import program
+from benchmarks.servers.serving import ROOT, Served
 from ropewalk.testing.cluster.hosts import begin_apart
 
 VERSION: Final = "1.8.1"

@@ -12,12 +12,12 @@ from unittest.mock import patch
 import msgspec
 import psycopg
 
-from benchmarks.debian import program
-from benchmarks.filling import filling
 from benchmarks.large_tables.order_callers import INSERT
+from benchmarks.loads.filling import filling
 from benchmarks.measures import Setting
 from benchmarks.rows import postgresql
-from benchmarks.serving import Served, served
+from benchmarks.servers.debian import program
+from benchmarks.servers.serving import Served, served
 from ropewalk.advice.measurement.postgresql import address
 from ropewalk.app.database.store.schema import SCHEMA
 

@@ -15,7 +15,7 @@ from itertools import count
 from typing import Final
 from urllib.parse import urlsplit
 
-from benchmarks.http_callers import Connection, print_result
+from benchmarks.loads.http_callers import Connection, print_result
 from ropewalk.http import async_http_client
 
 _VEHICLES: Final = 10_000

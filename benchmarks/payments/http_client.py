@@ -12,7 +12,7 @@ import sys
 from itertools import count
 from random import Random
 
-from benchmarks.http_callers import Connection, call_for
+from benchmarks.loads.http_callers import Connection, call_for
 
 _ACCOUNTS = int(os.environ["BENCH_ACCOUNTS"])
 _ROUND = os.environ["BENCH_ROUND"]

@@ -10,7 +10,7 @@ import time
 from itertools import count
 from random import Random
 
-from benchmarks.http_callers import print_result
+from benchmarks.loads.http_callers import print_result
 from ropewalk.http.clients.client import connect
 from ropewalk.systems.payments.client import CREATE_TRANSFERS, Transfer, Transfers
 

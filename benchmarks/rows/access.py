@@ -16,7 +16,7 @@ import httpx
 import msgspec
 
 from benchmarks.measures import Measure, Result, Setting
-from benchmarks.serving import ROOT, Served
+from benchmarks.servers.serving import ROOT, Served
 from ropewalk import Applied, Entry, Service
 from ropewalk.access import AccessFolder, create_access_folders
 

@@ -9,7 +9,7 @@ import time
 from pathlib import Path
 from statistics import median
 
-from benchmarks.environment import peak_mb
+from benchmarks.harness.environment import peak_mb
 from benchmarks.measures import PROCESSOR, Measure, Result, Round, Setting, costs
 from ropewalk import open_engine, open_node
 from ropewalk.core.codec import checksum

@@ -7,11 +7,11 @@ from functools import partial
 from itertools import count, pairwise
 from statistics import mean, median
 
-from benchmarks.environment import peak_mb, processor_s
+from benchmarks.harness.environment import peak_mb, processor_s
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.payments.ach_network import Network, batch_of, header_of, network, payroll
-from benchmarks.processes import main_thread_s
 from benchmarks.rows.cards import issue_cards, purchase, terminal
+from benchmarks.servers.processes import main_thread_s
 from ropewalk.systems.payments.ach.builder import build, returned
 from ropewalk.systems.payments.ach.reader import read, write
 

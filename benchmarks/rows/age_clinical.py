@@ -12,7 +12,7 @@ from typing import Any
 
 import httpx
 
-from benchmarks.aging import Step, Workload, compare_ages
+from benchmarks.loads.aging import Step, Workload, compare_ages
 from benchmarks.measures import Result, Setting
 from benchmarks.rows.records import observation
 from ropewalk import open_engine, open_node

@@ -9,7 +9,7 @@ from uuid import uuid4
 
 import msgspec
 
-from benchmarks.aging import Step, Workload, compare_ages
+from benchmarks.loads.aging import Step, Workload, compare_ages
 from benchmarks.measures import Result, Setting
 from ropewalk import open_engine, open_node
 from ropewalk.coordination.sagas import State, watch_saga

@@ -11,7 +11,7 @@ from typing import Final
 
 import numpy as np
 
-from benchmarks.aging import Step, Workload, compare_ages
+from benchmarks.loads.aging import Step, Workload, compare_ages
 from benchmarks.measures import Result, Setting
 from ropewalk import open_engine, open_node
 from ropewalk.storage import EventsKept

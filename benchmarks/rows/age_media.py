@@ -16,7 +16,7 @@ from unittest.mock import patch
 
 from msgspec.structs import replace
 
-from benchmarks.aging import Step, Workload, compare_ages
+from benchmarks.loads.aging import Step, Workload, compare_ages
 from benchmarks.measures import Measure, Result, Setting
 from ropewalk import open_engine, open_node
 from ropewalk.errors import invariant

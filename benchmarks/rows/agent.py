@@ -9,7 +9,7 @@ from contextlib import aclosing
 from statistics import mean, median
 from typing import Final
 
-from benchmarks.environment import resident_mb
+from benchmarks.harness.environment import resident_mb
 from benchmarks.measures import Measure, Result, Setting
 from examples import agent
 

@@ -13,12 +13,12 @@ from statistics import median
 
 import psycopg
 
-from benchmarks.debian import program
-from benchmarks.environment import processor_s
+from benchmarks.harness.environment import processor_s
 from benchmarks.measures import PROCESSOR, Measure, Result, Setting
 from benchmarks.partitions import accounts
 from benchmarks.rows import postgresql
-from benchmarks.serving import ROOT, Served, served
+from benchmarks.servers.debian import program
+from benchmarks.servers.serving import ROOT, Served, served
 from ropewalk.advice.measurement.postgresql import USER, address
 from ropewalk.app.database.store.keys import encode_key
 from ropewalk.core.partitioning import partition_of

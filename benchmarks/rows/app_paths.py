@@ -18,13 +18,13 @@ import msgspec
 
 from benchmarks.app_calls import credits
 from benchmarks.app_calls.credits_client import CUSTOMERS, commands, send
-from benchmarks.commits import ROOT, baseline_tree
-from benchmarks.environment import processor_s
+from benchmarks.harness.commits import ROOT, baseline_tree
+from benchmarks.harness.environment import processor_s
 from benchmarks.measures import PROCESSOR, Measure, Result, Setting
-from benchmarks.python_calls import calls_per_request
 from benchmarks.rows.http import Done, latencies_of
 from benchmarks.rows.scaling import running_cluster
-from benchmarks.serving import CONNECTIONS, Served, served
+from benchmarks.servers.python_calls import calls_per_request
+from benchmarks.servers.serving import CONNECTIONS, Served, served
 
 _APP = "benchmarks.app_calls.credits:app"
 _WARM_UP_COMMANDS = 60_000
@@ -126,7 +126,7 @@ def run_calls(setting: Setting) -> Result:
     """Count the Python calls of `ropewalk serve` for each command."""
     counter = setting.folder / "calls"
     requests = (("POST", f"/commands/{name}", msgspec.json.encode(body)) for name, body in commands(Random(1)))
-    with _server(setting, "benchmarks.python_calls", counter) as server:
+    with _server(setting, "benchmarks.servers.python_calls", counter) as server:
         calls = calls_per_request(server.url, server.process.pid, counter, requests)
     return Result([Measure("app over HTTP: Python calls for each command", "calls", calls, more_is_better=False)])
 

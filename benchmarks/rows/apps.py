@@ -24,12 +24,12 @@ import psycopg
 from benchmarks.app_calls import credits
 from benchmarks.app_calls.credits_client import commands
 from benchmarks.app_calls.open_loop import post, send_at_rate
-from benchmarks.debian import program
-from benchmarks.filling import filling
+from benchmarks.loads.filling import filling
 from benchmarks.measures import FULL, PROCESSOR, Measure, Result, Round, Setting, joined
-from benchmarks.processes import children_of, processor_s
 from benchmarks.rows import postgresql
-from benchmarks.serving import ROOT, Served, served
+from benchmarks.servers.debian import program
+from benchmarks.servers.processes import children_of, processor_s
+from benchmarks.servers.serving import ROOT, Served, served
 from ropewalk.advice.measurement.postgresql import USER, address
 from ropewalk.app.database.store.schema import SCHEMA
 

@@ -14,9 +14,9 @@ from statistics import median
 import numpy as np
 
 from benchmarks.measures import Measure, Result, Setting
-from benchmarks.processes import processor_s
 from benchmarks.rows.mirrors import fill_invoices, running_mirror
-from benchmarks.serving import Served, served
+from benchmarks.servers.processes import processor_s
+from benchmarks.servers.serving import Served, served
 
 _CUSTOMERS = 10_000
 _ROWS = 1_000_000

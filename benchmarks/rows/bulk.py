@@ -11,12 +11,12 @@ from typing import Any
 
 import msgspec
 
-from benchmarks.commits import ROOT, baseline_tree
-from benchmarks.data_copies import clone_folder
-from benchmarks.filling import filling
+from benchmarks.harness.commits import ROOT, baseline_tree
 from benchmarks.large_tables import people
+from benchmarks.loads.data_copies import clone_folder
+from benchmarks.loads.filling import filling
 from benchmarks.measures import Measure, Result, Setting
-from benchmarks.serving import served
+from benchmarks.servers.serving import served
 from ropewalk.app.database.store.schema import SCHEMA
 
 _ROWS, _INDEXED_ROWS, _MANY_ROWS = 1_000_000, 150_000, 10_000_000

@@ -20,8 +20,8 @@ import msgspec
 
 from benchmarks.commerce.checkout_client import SIMULATED
 from benchmarks.measures import PROCESSOR, Measure, Result, Setting
-from benchmarks.processes import children_of, processor_s, running
 from benchmarks.rows.http import Done, server
+from benchmarks.servers.processes import children_of, processor_s, running
 
 _ROOT: Final = Path(__file__).parents[2]
 _CONNECTIONS: Final = 64

@@ -16,11 +16,11 @@ from typing import Final
 import msgspec
 import psycopg
 
-from benchmarks.debian import program
 from benchmarks.measures import Measure, Result, Setting, latencies
 from benchmarks.rows.http import Done, latencies_of
 from benchmarks.rows.locks import wait_until_ready
 from benchmarks.rows.postgresql import PROGRAMS, address, fill, send_batches, send_single, server
+from benchmarks.servers.debian import program
 from ropewalk.host.system import free_ports
 
 POSTGRESQL_SINGLE: Final = "PostgreSQL 15 with a synchronous standby: single transfers, 16 clients"

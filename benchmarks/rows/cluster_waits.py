@@ -19,13 +19,13 @@ from msgspec.structs import replace
 
 from benchmarks.capacity.callers import Callers
 from benchmarks.capacity.loads import TIMED
-from benchmarks.commits import ROOT, baseline_tree
+from benchmarks.harness.commits import ROOT, baseline_tree
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.rows.scaling import Cluster, running_cluster
 from benchmarks.scale_out import players
 from benchmarks.scale_out.deployments import APP, deploying, deployment_of
 from benchmarks.scale_out.timed_calls import Deployment
-from benchmarks.serving import Served
+from benchmarks.servers.serving import Served
 
 _RELEASE = "d38e3ce4"
 _KEPT = 0.95

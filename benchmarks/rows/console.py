@@ -20,7 +20,7 @@ import httpx
 import msgspec
 
 from benchmarks.measures import Measure, Result, Setting
-from benchmarks.processes import processor_s
+from benchmarks.servers.processes import processor_s
 from ropewalk.net.security.local_key import LOCAL_KEY_HEADER, key_at, own_key, share_key
 from tests.systems.logistics.map.browser import Page, opened
 

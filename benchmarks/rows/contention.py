@@ -15,9 +15,9 @@ from typing import Any
 
 import psycopg
 
-from benchmarks.debian import program
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.rows.postgresql import PROGRAMS, server
+from benchmarks.servers.debian import program
 from ropewalk import App, Refuse
 from ropewalk.advice.measurement.postgresql import address
 

@@ -14,10 +14,10 @@ import psycopg
 
 from benchmarks.counters import restate_server
 from benchmarks.counters.counters_postgresql import SCHEMA
-from benchmarks.debian import program
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.rows import postgresql
-from benchmarks.serving import Served, served
+from benchmarks.servers.debian import program
+from benchmarks.servers.serving import Served, served
 from ropewalk.advice.measurement.postgresql import USER, address
 
 _NAME = "a counter over HTTP with ids, 64 connections"

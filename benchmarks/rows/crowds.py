@@ -19,11 +19,11 @@ from uuid import uuid4
 
 import uvloop
 
-from benchmarks.http_callers import Connection
+from benchmarks.loads.http_callers import Connection
 from benchmarks.measures import PROCESSOR, Measure, Result, Setting
-from benchmarks.processes import processor_s
 from benchmarks.rows.apps import UVICORN
-from benchmarks.serving import Served, served
+from benchmarks.servers.processes import processor_s
+from benchmarks.servers.serving import Served, served
 from ropewalk.host.open_files import raise_open_files
 
 _USUAL: Final = 256

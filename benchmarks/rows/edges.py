@@ -17,10 +17,10 @@ from typing import NamedTuple
 
 import msgspec
 
-from benchmarks.debian import program
 from benchmarks.measures import Measure, Result, Setting
-from benchmarks.processes import processor_s, running
 from benchmarks.rows.http import Done
+from benchmarks.servers.debian import program
+from benchmarks.servers.processes import processor_s, running
 from ropewalk.host.system import free_ports
 
 _ROOT = Path(__file__).parents[2]

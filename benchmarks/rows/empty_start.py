@@ -6,11 +6,11 @@ from contextlib import contextmanager
 from statistics import median
 from urllib.parse import quote, urlencode
 
-from benchmarks.debian import program
 from benchmarks.large_tables.people import check
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.rows import postgresql
-from benchmarks.serving import Served, served
+from benchmarks.servers.debian import program
+from benchmarks.servers.serving import Served, served
 from ropewalk.advice.measurement.postgresql import USER
 
 _BATCH_ROWS = 500

@@ -7,7 +7,7 @@ from benchmarks.large_tables.erasure import MESSAGES_A_TICKET
 from benchmarks.large_tables.order_servers import PATIENT
 from benchmarks.large_tables.people import check
 from benchmarks.measures import Measure, Result, Setting
-from benchmarks.serving import served
+from benchmarks.servers.serving import served
 
 _ERASED, _OTHER = 1, 2
 _PAUSE_S = 0.005

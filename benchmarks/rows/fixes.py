@@ -14,10 +14,10 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from benchmarks.debian import program
-from benchmarks.environment import processor_s
+from benchmarks.harness.environment import processor_s
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.rows.http import Done, Server, server
+from benchmarks.servers.debian import program
 
 UPLOAD: Final = 500
 """Fixes in one upload."""

@@ -6,7 +6,7 @@ import time
 import urllib.request
 from typing import Final
 
-from benchmarks.environment import peak_mb
+from benchmarks.harness.environment import peak_mb
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.rows.fixes import UPLOAD, add_geofences
 from benchmarks.rows.http import server

@@ -11,11 +11,11 @@ from pathlib import Path
 from statistics import median
 from typing import Final
 
-from benchmarks.environment import processor_s
+from benchmarks.harness.environment import processor_s
 from benchmarks.measures import Measure, Result, Setting
-from benchmarks.mosquitto import mosquitto
 from benchmarks.rows.fixes import add_geofences
 from benchmarks.rows.http import Server, server
+from benchmarks.servers.mosquitto import mosquitto
 
 _ROOT: Final = Path(__file__).parents[2]
 _MESSAGES: Final = 40_000

@@ -14,13 +14,13 @@ from typing import Final
 
 import psycopg
 
-from benchmarks.debian import program
-from benchmarks.environment import processor_s
+from benchmarks.harness.environment import processor_s
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.rows.fixes import UPLOAD, a_processor_second, send
 from benchmarks.rows.http import server
 from benchmarks.rows.postgresql import PROGRAMS, address
 from benchmarks.rows.postgresql import server as postgresql
+from benchmarks.servers.debian import program
 
 COPY: Final = "PostgreSQL 15: COPY of 500 fixes, with a key of device and time"
 

@@ -16,11 +16,11 @@ from typing import NamedTuple
 
 import msgspec
 
-from benchmarks.debian import program
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.payments.books import Load, Mix
 from benchmarks.rows.disk import SMALL
 from benchmarks.rows.postgresql import SINGLE as POSTGRESQL_SINGLE
+from benchmarks.servers.debian import program
 
 _ROOT = Path(__file__).parents[2]
 _SCRIPT = _ROOT / "benchmarks" / "payments/transfers.lua"

@@ -6,11 +6,11 @@ wrk loads them in turn over 64 connections. The peer runs with one worker and wi
 from contextlib import ExitStack
 from statistics import median
 
-from benchmarks.debian import program
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.rows import postgresql
 from benchmarks.rows.http import open_accounts
-from benchmarks.serving import served
+from benchmarks.servers.debian import program
+from benchmarks.servers.serving import served
 from ropewalk.advice.measurement.postgresql import USER
 
 _ACCOUNTS = 10_000

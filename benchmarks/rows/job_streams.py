@@ -11,12 +11,12 @@ from pathlib import Path
 from statistics import median
 from typing import IO, Final, cast
 
-from benchmarks.debian import program
 from benchmarks.measures import Measure, Result, Setting
-from benchmarks.peers import DBOS, install
-from benchmarks.processes import children_of, processor_s
 from benchmarks.rows import postgresql
-from benchmarks.serving import ROOT
+from benchmarks.servers.debian import program
+from benchmarks.servers.peers import DBOS, install
+from benchmarks.servers.processes import children_of, processor_s
+from benchmarks.servers.serving import ROOT
 from ropewalk.advice.measurement.postgresql import USER
 
 _STREAMS: Final = 20

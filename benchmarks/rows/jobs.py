@@ -19,11 +19,11 @@ from pathlib import Path
 from statistics import median
 from typing import IO, Final, NamedTuple, cast
 
-from benchmarks.debian import program
 from benchmarks.measures import Measure, Result, Setting
-from benchmarks.peers import DBOS, install, synced_redis
 from benchmarks.rows import postgresql
-from benchmarks.serving import ROOT, served
+from benchmarks.servers.debian import program
+from benchmarks.servers.peers import DBOS, install, synced_redis
+from benchmarks.servers.serving import ROOT, served
 from ropewalk.advice.measurement.postgresql import USER
 
 _CELERY: Final = "celery[redis]==5.7.0", "hiredis==3.5.0"

@@ -11,8 +11,8 @@ from statistics import median
 from confluent_kafka import Producer
 
 from benchmarks.measures import PROCESSOR, Measure, Result, Setting
-from benchmarks.processes import processor_s
-from benchmarks.serving import Served, served
+from benchmarks.servers.processes import processor_s
+from benchmarks.servers.serving import Served, served
 
 _CUSTOMERS = 500
 

@@ -17,10 +17,10 @@ from random import Random
 from statistics import median
 from typing import Any
 
-from benchmarks.filling import filling
+from benchmarks.loads.filling import filling
 from benchmarks.measures import Measure, Result, Setting
+from benchmarks.servers.serving import ROOT, Served, served
 from benchmarks.services import customers
-from benchmarks.serving import ROOT, Served, served
 from ropewalk.core import Retention, encode_value
 from ropewalk.net.security.local_key import LOCAL_KEY_HEADER, key_at
 

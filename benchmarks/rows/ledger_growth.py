@@ -16,7 +16,7 @@ from statistics import median
 import numpy as np
 
 from benchmarks.driving import drive
-from benchmarks.environment import resident_mb
+from benchmarks.harness.environment import resident_mb
 from benchmarks.measures import Measure, Result, Round, Setting, joined, latencies
 from benchmarks.payments.books import Load, Mix, calls
 from ropewalk import open_engine, open_node

@@ -14,11 +14,11 @@ from typing import Any
 import numpy as np
 import psycopg
 
-from benchmarks.debian import program
 from benchmarks.events.linked import app, rent
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.rows.postgresql import PROGRAMS, server
-from benchmarks.serving import Served, served
+from benchmarks.servers.debian import program
+from benchmarks.servers.serving import Served, served
 from ropewalk.advice.measurement.postgresql import USER
 from ropewalk.app.data_tools.link.administration import install
 

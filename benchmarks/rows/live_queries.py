@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 from benchmarks.measures import Measure, Result, Setting
-from benchmarks.serving import served
+from benchmarks.servers.serving import served
 from ropewalk.host.open_files import raise_open_files
 
 _CUSTOMERS, _WATCHERS = 10_000, 1_000

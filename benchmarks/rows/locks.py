@@ -17,10 +17,10 @@ from statistics import median
 
 import msgspec
 
-from benchmarks.debian import program
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.rows.disk import SMALL
 from benchmarks.rows.http import Done, latencies_of, service
+from benchmarks.servers.debian import program
 from ropewalk.host.system import free_ports
 
 ETCD = "etcd 3.4: locks over HTTP, 64 clients"

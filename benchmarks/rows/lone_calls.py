@@ -27,11 +27,11 @@ from psycopg.rows import class_row
 
 from benchmarks.app_calls import credits
 from benchmarks.app_calls.credits_client import CUSTOMERS
-from benchmarks.debian import program
 from benchmarks.measures import PROCESSOR, Measure, Result, Round, Setting, costs
 from benchmarks.rows import postgresql
 from benchmarks.rows.apps import UVICORN
-from benchmarks.serving import ROOT, served
+from benchmarks.servers.debian import program
+from benchmarks.servers.serving import ROOT, served
 from benchmarks.workflows import short_workflows
 from ropewalk.advice.measurement.postgresql import USER, address
 from ropewalk.host.system import free_ports

@@ -21,9 +21,9 @@ from statistics import median
 import httpx
 import msgspec
 
-from benchmarks.debian import program
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.rows.http import Done, latencies_of
+from benchmarks.servers.debian import program
 from ropewalk.errors import NotAccepted, OutcomeUnknown
 from ropewalk.host.system import end_with_parent, free_ports
 from ropewalk.storage.nats.connection import connect

@@ -18,7 +18,7 @@ from benchmarks.large_tables.order_servers import (
 )
 from benchmarks.large_tables.people import check
 from benchmarks.measures import Measure, Result, Setting
-from benchmarks.serving import Served
+from benchmarks.servers.serving import Served
 from ropewalk.advice.measurement.postgresql import address
 from ropewalk.app.database.rows.definitions import StoredTable
 from ropewalk.app.database.store.schema import Schema

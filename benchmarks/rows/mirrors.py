@@ -14,7 +14,7 @@ from statistics import median
 import numpy as np
 
 from benchmarks.measures import Measure, Result, Setting
-from benchmarks.serving import ROOT, Served, served
+from benchmarks.servers.serving import ROOT, Served, served
 
 _CUSTOMERS = 10_000
 _ROWS = 1_000_000

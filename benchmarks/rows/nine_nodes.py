@@ -7,11 +7,11 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from benchmarks.commits import baseline_tree
+from benchmarks.harness.commits import baseline_tree
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.rows.scaling import running_cluster
 from benchmarks.scale_out import players
-from benchmarks.serving import ROOT
+from benchmarks.servers.serving import ROOT
 
 _NODES: Final = 9
 _RELEASE: Final = "d38e3ce4"

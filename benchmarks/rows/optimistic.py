@@ -23,12 +23,12 @@ import msgspec
 from msgspec.structs import replace
 from prometheus_client.parser import text_string_to_metric_families
 
-from benchmarks.commits import baseline_tree
-from benchmarks.debian import program
+from benchmarks.harness.commits import baseline_tree
 from benchmarks.measures import Measure, Result, Setting
-from benchmarks.processes import children_of, processor_s
 from benchmarks.scale_out.transfers_app import OPENING_CENTS
-from benchmarks.serving import CONNECTIONS, ROOT, Served, served
+from benchmarks.servers.debian import program
+from benchmarks.servers.processes import children_of, processor_s
+from benchmarks.servers.serving import CONNECTIONS, ROOT, Served, served
 from examples.wholesale import population
 from examples.wholesale.workload import Size, random_call
 

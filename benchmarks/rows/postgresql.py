@@ -17,8 +17,8 @@ from statistics import median
 
 import psycopg
 
-from benchmarks.debian import program
 from benchmarks.measures import Measure, Point, Result, Round, Scale, Setting, latencies, median_round
+from benchmarks.servers.debian import program
 from ropewalk.advice.measurement.postgresql import USER, address
 from ropewalk.advice.measurement.postgresql import server as started
 

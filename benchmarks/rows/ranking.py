@@ -21,14 +21,14 @@ from typing import Any, NamedTuple
 import msgspec
 import psycopg
 
-from benchmarks.filling import fill_app
 from benchmarks.large_tables.order_callers import AppCaller
+from benchmarks.loads.filling import fill_app
 from benchmarks.measures import Measure, Result, Setting
-from benchmarks.processes import processor_s
 from benchmarks.rows import postgresql
 from benchmarks.search import articles
 from benchmarks.search.desk import LARGEST_TENANT, VOCABULARY
-from benchmarks.serving import Served, served
+from benchmarks.servers.processes import processor_s
+from benchmarks.servers.serving import Served, served
 from ropewalk.advice.measurement.postgresql import address
 
 _PACKAGES = ("postgresql=18", "pgvector=0.8.1")

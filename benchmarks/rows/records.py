@@ -20,12 +20,12 @@ from urllib.parse import urlsplit
 import httpx
 import numpy as np
 
-from benchmarks.environment import resident_mb
-from benchmarks.http_callers import Connection
+from benchmarks.harness.environment import resident_mb
+from benchmarks.loads.http_callers import Connection
 from benchmarks.measures import Measure, Result, Setting
-from benchmarks.processes import processor_s, running
-from benchmarks.python_calls import calls_per_request
-from benchmarks.serving import served
+from benchmarks.servers.processes import processor_s, running
+from benchmarks.servers.python_calls import calls_per_request
+from benchmarks.servers.serving import served
 
 _PATIENTS = 2_000
 _CODES = ("8867-4", "8480-6", "8462-4", "8310-5", "9279-1", "29463-7", "8302-2", "2708-6")
@@ -77,7 +77,14 @@ def run_calls(setting: Setting) -> Result:
         "created": (("POST", "/fhir/Observation", json.dumps(observation(each)).encode()) for each in count()),
         "read": (("GET", f"/fhir/Observation/{each % _TOGETHER}", None) for each in count()),
     }
-    command = ["benchmarks.python_calls", counter, "up", "clinical", "--engine", f"sqlite:{setting.folder / 'data'}"]
+    command = [
+        "benchmarks.servers.python_calls",
+        counter,
+        "up",
+        "clinical",
+        "--engine",
+        f"sqlite:{setting.folder / 'data'}",
+    ]
     with served(command, poll_s=0.1) as site:
         asyncio.run(_load(site.url, range(_TOGETHER)))
         calls = {

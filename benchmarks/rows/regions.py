@@ -18,7 +18,7 @@ from typing import NamedTuple, Self
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.partitions import accounts
 from benchmarks.rows.cards import authorise, issue_cards
-from benchmarks.serving import ROOT, Served
+from benchmarks.servers.serving import ROOT, Served
 from ropewalk.app.database.store.keys import encode_key
 from ropewalk.cli.launch.launcher import node_engine
 from ropewalk.core.partitioning import partition_of

@@ -15,7 +15,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from benchmarks.app_calls.credits_client import CUSTOMERS
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.rows.http import Done
-from benchmarks.serving import CONNECTIONS, Served, served
+from benchmarks.servers.serving import CONNECTIONS, Served, served
 from ropewalk.advice.measurement.postgresql import USER, address, installed, server
 
 _ROUTES = {"direct": "", "relayed": "&listen=off"}

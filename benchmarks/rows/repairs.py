@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from benchmarks.measures import Measure, Result, Setting
-from benchmarks.serving import ROOT, Served, served
+from benchmarks.servers.serving import ROOT, Served, served
 
 _ROWS = 100_000
 _SELECT = "select id, amount + 1 as amount from Invoice where id >= 0"

@@ -25,7 +25,7 @@ from benchmarks.large_tables.order_servers import (
 )
 from benchmarks.large_tables.people import check
 from benchmarks.measures import Measure, Result, Setting
-from benchmarks.serving import ROOT, Served
+from benchmarks.servers.serving import ROOT, Served
 from ropewalk.advice.measurement.postgresql import address
 
 _LAST_RELEASE = 4

@@ -15,11 +15,11 @@ from typing import Final
 
 import msgspec
 
-from benchmarks.debian import program
 from benchmarks.driving import Call, drive
 from benchmarks.measures import Measure, Result, Round, Setting, costs
 from benchmarks.rows.http import Done, service
 from benchmarks.rows.reservations_elsewhere import COUNT, REDIS, UNITS
+from benchmarks.servers.debian import program
 from ropewalk import open_engine, open_node
 from ropewalk.runtime.service.handles import ServiceHandle
 from ropewalk.systems.commerce.service import commerce

@@ -14,10 +14,10 @@ from typing import Final
 
 import psycopg
 
-from benchmarks.debian import program
 from benchmarks.measures import Measure, Result, Setting
-from benchmarks.peers import synced_redis
 from benchmarks.rows.postgresql import PROGRAMS, address, server
+from benchmarks.servers.debian import program
+from benchmarks.servers.peers import synced_redis
 
 COUNT: Final = "PostgreSQL 15: reservations of one SKU, UPDATE of its count"
 UNITS: Final = "PostgreSQL 15: reservations of one SKU, a row a unit, SKIP LOCKED"

@@ -20,11 +20,11 @@ from benchmarks.capacity.loads import (
 )
 from benchmarks.capacity.rounds import Capacity, measure
 from benchmarks.capacity.shapes import Shape
-from benchmarks.commits import baseline_tree
+from benchmarks.harness.commits import baseline_tree
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.scale_out.deployments import deploying
 from benchmarks.scale_out.timed_calls import Deployment
-from benchmarks.serving import CONNECTIONS
+from benchmarks.servers.serving import CONNECTIONS
 from ropewalk.runtime.cluster.scale_out import one_partition_capacity
 
 _RELEASE = "d38e3ce4"

@@ -18,10 +18,10 @@ import httpx
 import msgspec
 
 from benchmarks.measures import Measure, Result, Setting
-from benchmarks.processes import processor_s
+from benchmarks.servers.processes import processor_s
+from benchmarks.servers.serving import ROOT, Served, served
 from benchmarks.services.customers import partitioned
 from benchmarks.services.paced_callers import PacedCallers, customer
-from benchmarks.serving import ROOT, Served, served
 from ropewalk.cli.launch.launcher import node_engine, node_name
 from ropewalk.core.partitioning import partition_of
 from ropewalk.host.system import free_ports

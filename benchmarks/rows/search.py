@@ -13,15 +13,15 @@ from typing import Any
 
 import psycopg
 
-from benchmarks.debian import program
-from benchmarks.filling import fill_app
 from benchmarks.large_tables.order_servers import PATIENT
 from benchmarks.large_tables.people import check
+from benchmarks.loads.filling import fill_app
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.rows import postgresql
 from benchmarks.search import desk
 from benchmarks.search.desk import LARGEST_TENANT, PAGE_ROWS, VOCABULARY
-from benchmarks.serving import served
+from benchmarks.servers.debian import program
+from benchmarks.servers.serving import served
 from ropewalk.advice.measurement.postgresql import address
 
 _SEARCHES = 20

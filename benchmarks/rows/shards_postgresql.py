@@ -15,9 +15,9 @@ from typing import Any, Final
 
 import psycopg
 
-from benchmarks.debian import program
 from benchmarks.measures import Measure, Result, Round, Setting, latencies
 from benchmarks.rows.postgresql import PROGRAMS, SCHEMA, address, server
+from benchmarks.servers.debian import program
 
 ACROSS: Final = "PostgreSQL 15: batches of 8,190 across two servers, PREPARE TRANSACTION"
 

@@ -16,10 +16,10 @@ from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
 from benchmarks.measures import PROCESSOR, Measure, Result, Setting
-from benchmarks.processes import children_of, processor_s
 from benchmarks.rows.apps import PEER, UVICORN, credits_database
 from benchmarks.rows.scaling import running_cluster
-from benchmarks.serving import Served, served
+from benchmarks.servers.processes import children_of, processor_s
+from benchmarks.servers.serving import Served, served
 from benchmarks.signed_in.login import ORIGIN
 from benchmarks.signed_in.provider import Provider, running_provider
 from ropewalk.access import create_access_folders

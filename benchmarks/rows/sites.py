@@ -19,9 +19,9 @@ from urllib.parse import urlsplit
 import httpx
 import numpy as np
 
-from benchmarks.http_callers import Connection
+from benchmarks.loads.http_callers import Connection
 from benchmarks.measures import Measure, Result, Setting
-from benchmarks.processes import processor_s, running
+from benchmarks.servers.processes import processor_s, running
 
 _KEYS = 10_000
 _CHANGES_A_SECOND = 50

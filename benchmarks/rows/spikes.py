@@ -23,12 +23,12 @@ from uuid import uuid4
 import msgspec
 import uvloop
 
-from benchmarks.environment import peak_mb, resident_mb
-from benchmarks.http_callers import Connection
+from benchmarks.harness.environment import peak_mb, resident_mb
+from benchmarks.loads.http_callers import Connection
 from benchmarks.measures import Measure, Result, Setting
-from benchmarks.processes import processor_s
 from benchmarks.rows.fixes import UPLOAD, add_geofences
 from benchmarks.rows.http import Server, server
+from benchmarks.servers.processes import processor_s
 from ropewalk import open_engine, open_node
 from ropewalk.core import encode_value
 from ropewalk.host.open_files import raise_open_files

@@ -18,12 +18,12 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from benchmarks.filling import filling
-from benchmarks.http_callers import Connection
+from benchmarks.loads.filling import filling
+from benchmarks.loads.http_callers import Connection
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.partitions import meters
 from benchmarks.rows.scaling import running_cluster
-from benchmarks.serving import Served, served
+from benchmarks.servers.serving import Served, served
 from ropewalk.app.database.store.keys import encode_key
 from ropewalk.app.database.store.schema import SCHEMA
 

@@ -14,15 +14,15 @@ from typing import Any
 
 import psycopg
 
-from benchmarks.debian import program
-from benchmarks.filling import fill_app
 from benchmarks.large_tables.order_callers import AppCaller
+from benchmarks.loads.filling import fill_app
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.rows import postgresql
 from benchmarks.rows.ranking import cheapest_ms
 from benchmarks.search import claims
 from benchmarks.search.desk import LARGEST_TENANT
-from benchmarks.serving import served
+from benchmarks.servers.debian import program
+from benchmarks.servers.serving import served
 from ropewalk.advice.measurement.postgresql import address
 
 _INSERTS = {50: 40, 1: 200}

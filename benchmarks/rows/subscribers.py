@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack
 from statistics import median
 
 from benchmarks.measures import Measure, Result, Setting
-from benchmarks.serving import served
+from benchmarks.servers.serving import served
 from ropewalk import App
 
 _EVENTS = 1_000_000

@@ -10,7 +10,7 @@ from pathlib import Path
 from statistics import median
 
 from benchmarks.measures import Measure, Result, Setting
-from benchmarks.serving import ROOT, Served, served
+from benchmarks.servers.serving import ROOT, Served, served
 
 _ACCOUNTS = 1_000
 _STORED = 100_000

@@ -12,13 +12,13 @@ from pathlib import Path
 from statistics import median
 from typing import Final
 
-from benchmarks import commits
-from benchmarks.debian import program
+from benchmarks.harness import commits
 from benchmarks.measures import Measure, Result, Setting
-from benchmarks.peers import DBOS, install
-from benchmarks.processes import children_of, processor_s
 from benchmarks.rows import postgresql
-from benchmarks.serving import ROOT, Served, served
+from benchmarks.servers.debian import program
+from benchmarks.servers.peers import DBOS, install
+from benchmarks.servers.processes import children_of, processor_s
+from benchmarks.servers.serving import ROOT, Served, served
 from ropewalk.advice.measurement.postgresql import USER
 
 _JOBS: Final = 2_000

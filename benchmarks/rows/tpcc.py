@@ -23,13 +23,13 @@ from typing import NamedTuple
 import msgspec
 import psycopg
 
-from benchmarks.commits import BASELINE, CHECKOUT, Installation, baseline_tree, compile_tree, installed
-from benchmarks.data_copies import clone_folder
-from benchmarks.debian import program
+from benchmarks.harness.commits import BASELINE, CHECKOUT, Installation, baseline_tree, compile_tree, installed
+from benchmarks.loads.data_copies import clone_folder
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.rows import postgresql
 from benchmarks.rows.app_partitions import in_turn
-from benchmarks.serving import ROOT, Served, served
+from benchmarks.servers.debian import program
+from benchmarks.servers.serving import ROOT, Served, served
 from examples.wholesale import population, tables
 from examples.wholesale.workload import Size, random_call
 from ropewalk.advice.measurement.postgresql import USER, address

@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
 from benchmarks.measures import Measure, Result, Setting
-from benchmarks.processes import running
+from benchmarks.servers.processes import running
 
 _VIEWERS: Final = 1_000
 _PACED: Final = 100

@@ -18,8 +18,8 @@ from uuid import uuid4
 
 import msgspec
 
-from benchmarks.commits import ROOT, baseline_tree
-from benchmarks.http_callers import Connection
+from benchmarks.harness.commits import ROOT, baseline_tree
+from benchmarks.loads.http_callers import Connection
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.rows.scaling import running_cluster
 from benchmarks.scale_out import players

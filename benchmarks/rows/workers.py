@@ -9,9 +9,9 @@ from contextlib import ExitStack
 from statistics import median
 
 from benchmarks.measures import Measure, Result, Setting
-from benchmarks.processes import children_of, processor_s
 from benchmarks.rows import access
-from benchmarks.serving import Served, served
+from benchmarks.servers.processes import children_of, processor_s
+from benchmarks.servers.serving import Served, served
 from ropewalk import Service
 
 counters = Service.keyed(

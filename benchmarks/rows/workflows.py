@@ -19,15 +19,15 @@ from pathlib import Path
 from statistics import median
 from typing import Any, Final, NamedTuple
 
-from benchmarks.data_copies import clone_folder
-from benchmarks.debian import program
-from benchmarks.environment import resident_mb
+from benchmarks.harness.environment import resident_mb
 from benchmarks.jobs.producers import in_tasks
+from benchmarks.loads.data_copies import clone_folder
 from benchmarks.measures import Measure, Result, Setting
-from benchmarks.peers import DBOS, install
 from benchmarks.rows.postgresql import PROGRAMS, server
+from benchmarks.servers.debian import program
+from benchmarks.servers.peers import DBOS, install
+from benchmarks.servers.serving import ROOT, served
 from benchmarks.services.bank import BANK
-from benchmarks.serving import ROOT, served
 from benchmarks.workflows import short_workflows
 from benchmarks.workflows.waiting_runs import number, wait
 from ropewalk import Flow, open_engine, open_node, with_workflows

@@ -13,7 +13,7 @@ from benchmarks.measures import Setting
 from benchmarks.rows.scaling import running_cluster
 from benchmarks.scale_out import players
 from benchmarks.scale_out.timed_calls import Deployment
-from benchmarks.serving import CONNECTIONS, ROOT, Served, served
+from benchmarks.servers.serving import CONNECTIONS, ROOT, Served, served
 from ropewalk.host.open_files import raise_open_files
 
 APP = "benchmarks.scale_out.players:app"

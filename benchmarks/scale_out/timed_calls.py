@@ -7,8 +7,8 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import IO, NamedTuple, cast
 
-from benchmarks.debian import program
-from benchmarks.serving import ROOT, Served
+from benchmarks.servers.debian import program
+from benchmarks.servers.serving import ROOT, Served
 
 _POINTS = {"one_row": 1, "two_rows": 0, "slow": 1}
 """The amount that each command adds to the sum of all scores."""

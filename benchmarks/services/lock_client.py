@@ -16,7 +16,7 @@ from urllib.parse import urlsplit
 
 import uvloop
 
-from benchmarks.http_callers import print_result
+from benchmarks.loads.http_callers import print_result
 
 
 class Locks(Protocol):

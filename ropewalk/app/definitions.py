@@ -2,7 +2,8 @@
 
 The `Args:` entries here are the manual's rules of each option. `tools/reference/options.py` has their format.
 
-Checked by: tests/app/state_machine/test_calls.py, tests/app/callables/test_mistakes.py, tests/test_option_docs.py
+Checked by: tests/app/state_machine/test_calls.py, tests/app/callables/test_mistakes.py,
+            tests/manual/test_option_docs.py
 """
 
 import inspect

@@ -1,7 +1,7 @@
 """The command line's registry of installed systems (plug-ins).
 
 Promise:    a broken system fails only the commands that name it. Listings skip it with a warning.
-Checked by: tests/test_plugins.py
+Checked by: tests/package/test_plugins.py
 """
 
 import os

@@ -1,6 +1,6 @@
 """Private folders, and syncing of files and folders to disk.
 
-Checked by: tests/storage/test_private_folders.py, tests/test_other_systems.py
+Checked by: tests/storage/test_private_folders.py, tests/package/test_other_systems.py
 """
 
 import errno

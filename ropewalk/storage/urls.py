@@ -7,7 +7,7 @@
 
 Any other scheme is looked up in the entry point group `ropewalk.engines`.
 
-Checked by: tests/runtime/node/test_node.py, tests/test_plugins.py
+Checked by: tests/runtime/node/test_node.py, tests/package/test_plugins.py
 """
 
 from collections.abc import Callable

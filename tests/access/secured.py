@@ -9,8 +9,8 @@ from ropewalk import Service, open_engine
 from ropewalk.access import create_access_folders, open_guarded_nodes
 from ropewalk.http import serving
 from ropewalk.storage.ports.engine import Engine
-from tests import patient_httpx as httpx
 from tests.cli.running import running as running_command
+from tests.support import patient_httpx as httpx
 
 
 def access_folder(folder: Path, settings: str = "", **replaced: str) -> Path:

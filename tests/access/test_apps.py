@@ -15,8 +15,8 @@ from ropewalk.errors import Rejected
 from ropewalk.http.cors import ORIGINS
 from ropewalk.runtime import extend
 from ropewalk.storage.local.shared_memory import SharedMemory
-from tests import patient_httpx as httpx
 from tests.access.secured import access_folder, bearer, problem, secured
+from tests.support import patient_httpx as httpx
 
 ADA = Caller("key:ada", ("client",), {"customer": "ada"})
 

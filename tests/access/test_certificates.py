@@ -19,9 +19,9 @@ from ropewalk.access.setup import read_authority
 from ropewalk.net.security.certificates import hosts_of
 from ropewalk.observability.metrics import REGISTRY
 from ropewalk.storage.nats.security import Security
-from tests import patient_httpx as httpx
 from tests.access.secured import access_folder, secured, trusting
 from tests.runtime.served import counters
+from tests.support import patient_httpx as httpx
 
 
 def first_in(file: Path) -> x509.Certificate:

@@ -14,7 +14,7 @@ from click.testing import CliRunner, Result
 from ropewalk.cli.main import main
 from tests.access.secured import access_folder
 from tests.cli.running import ROOT
-from tests.waiting import Wait
+from tests.support.waiting import Wait
 
 SERVICE = "tests.runtime.service.test_handles:COUNTERS"
 

@@ -16,12 +16,12 @@ from ropewalk.host.system import now_ns
 from ropewalk.http import serving
 from ropewalk.observability.trace_buffer import KEPT, KeptSpan
 from ropewalk.systems.commerce.service import commerce
-from tests import patient_httpx as httpx
 from tests.access.secured import Secured, access_folder, problem, running, trusting
 from tests.app.callables.test_exceptions import faulty_app
 from tests.cli.running import ropewalk
-from tests.local_key import LOCAL_KEY
-from tests.waiting import Wait
+from tests.support import patient_httpx as httpx
+from tests.support.local_key import LOCAL_KEY
+from tests.support.waiting import Wait
 
 HTML = {"accept": "text/html"}
 

@@ -17,10 +17,10 @@ from ropewalk.cli.data.restore import restore
 from ropewalk.errors import Rejected
 from ropewalk.runtime.backups.backup import open_backup
 from ropewalk.storage.transfer.backup_format import Head
-from tests import waiting
 from tests.access.issuer import open_issuer
 from tests.access.secured import access_folder, secured
 from tests.access.test_tokens import SERVICE, me, until
+from tests.support import waiting
 
 pytestmark = pytest.mark.anyio
 

@@ -18,10 +18,10 @@ from ropewalk.replication.caches.limits import PERIOD_S
 from ropewalk.replication.caches.service import with_edges
 from ropewalk.runtime.service.extensions import SERVERS
 from ropewalk.storage.caches.urls import open_cache
-from tests import patient_httpx as httpx
 from tests.access.secured import Secured, access_folder, bearer, problem, running, secured, trusting
 from tests.replication.caches.books import CACHED, books, open_shop
-from tests.waiting import until
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until
 
 
 @asynccontextmanager

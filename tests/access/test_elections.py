@@ -14,11 +14,11 @@ from ropewalk.http.application import edge_of
 from ropewalk.http.authorization import WITHHELD
 from ropewalk.storage.ports.read_levels import AtLeast
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
-from tests import patient_httpx as httpx
 from tests.access.secured import Secured, access_folder, problem, secured
 from tests.access.test_revocation import Unreachable
 from tests.runtime.served import counters
-from tests.waiting import Wait, until
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import Wait, until
 
 
 class Electing:

@@ -11,7 +11,7 @@ from ropewalk.access.service import node_folder
 from ropewalk.errors import Rejected
 from tests.access.secured import access_folder, bearer, secured, trusting
 from tests.runtime.served import counters
-from tests.waiting import Wait, until
+from tests.support.waiting import Wait, until
 
 
 def test_init_writes_private_files_and_the_edge_gets_no_data_key(tmp_path) -> None:

@@ -7,7 +7,7 @@ import pytest
 from ropewalk import open_engine
 from tests.access.secured import bearer, problem, secured
 from tests.runtime.served import counters
-from tests.waiting import Wait
+from tests.support.waiting import Wait
 
 ADD = {"counter": "a", "amount": 1}
 

@@ -27,8 +27,8 @@ from ropewalk.storage.local.memory import MemorySegmentStore
 from ropewalk.storage.local.shared_memory import MemoryRpcTransport, SharedMemory
 from tests.access.secured import secured
 from tests.runtime.served import client_of
-from tests.stored import records_in
-from tests.waiting import Wait
+from tests.support.stored import records_in
+from tests.support.waiting import Wait
 
 SAMPLE = Path(__file__).with_name("callers.log")
 

@@ -14,8 +14,8 @@ from ropewalk.cli.launch.serve import serve
 from ropewalk.errors import Rejected
 from ropewalk.host.ports import claim_ports
 from ropewalk.net.security.access_folder import AccessFolder
-from tests import patient_httpx as httpx
 from tests.startup.shop import shop
+from tests.support import patient_httpx as httpx
 
 SAMPLE = (
     "rwa1_H4sIAAAAAAACA6tWSkxOTi0u1ivJz81RslIqySlWsFVIS8wpTo3JS0zJzcyLz06tjC_OSDQyNQPKxCgZUAhilGLylHSU0ov"

@@ -19,11 +19,11 @@ from ropewalk.net import Priority
 from ropewalk.replication.sites import at_site
 from ropewalk.runtime.node.node import open_nodes
 from ropewalk.runtime.service.operations import Operation
-from tests import patient_httpx as httpx
 from tests.access.secured import access_folder, bearer, problem, secured, trusting
 from tests.replication.sites.test_companions import Put, apply
 from tests.runtime.served import Add, Break, Top, counters, with_operations
-from tests.waiting import until
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until
 
 ADD = {"counter": "a", "amount": 1}
 

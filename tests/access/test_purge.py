@@ -24,11 +24,11 @@ from ropewalk.runtime.backups.backup import open_backup
 from ropewalk.storage.indexes import event_history
 from ropewalk.storage.indexes.event_history import EventsKept
 from ropewalk.storage.local.shared_memory import SharedMemory
-from tests import patient_httpx as httpx
 from tests.access.secured import access_folder, bearer, problem, running, secured, trusting
 from tests.storage.nats.conftest import one_server  # noqa: F401
 from tests.storage.postgresql.conftest import database  # noqa: F401
-from tests.waiting import Wait
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import Wait
 
 MARKER = "Rosa-Marker-7f3a"
 FILLER = "x" * 400_000

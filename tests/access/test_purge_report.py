@@ -15,7 +15,7 @@ from ropewalk.testing.workloads.travel_services import travel
 from tests.access.secured import secured
 from tests.access.test_purge import MARKER, backup_of, files_with_marker
 from tests.coordination.test_id_retention import HOUR_NS, at_hour, two_trips
-from tests.waiting import Wait
+from tests.support.waiting import Wait
 
 
 def mail() -> App:

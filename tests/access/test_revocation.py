@@ -15,7 +15,7 @@ from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.access.secured import access_folder, problem, secured
 from tests.runtime.served import counters, with_operations
-from tests.waiting import Wait, until
+from tests.support.waiting import Wait, until
 
 
 async def endless(_: object, __: object) -> StreamingResponse:

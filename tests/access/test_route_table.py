@@ -12,11 +12,11 @@ import pytest
 from ropewalk.host.background_loop import BackgroundLoop
 from ropewalk.host.folders import write_private
 from ropewalk.plugins import entry_points
-from tests import patient_httpx as httpx
 from tests.access.issuer import Issuer, open_issuer
 from tests.access.secured import access_folder, bearer, running, trusting
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import Wait
 from tests.systems.clinical.sites import consent, patient
-from tests.waiting import Wait
 
 # Written out, so that a mistake in the product's table is not repeated here.
 PERMISSIONS = {

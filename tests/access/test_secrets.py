@@ -20,7 +20,7 @@ from ropewalk.net.http_client.client import HttpSender
 from tests.access.secured import Secured, access_folder, problem, secured
 from tests.events.webhooks.receiver import Got, receiving
 from tests.events.webhooks.shop import Pay, apply
-from tests.waiting import Wait
+from tests.support.waiting import Wait
 
 ORDERS = with_webhooks(Service.keyed("orders", commands=Pay, value=int, reply=str, apply=apply))
 LOOPBACK = '["127.0.0.1/32"]'

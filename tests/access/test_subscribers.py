@@ -8,7 +8,7 @@ from ropewalk.events import following
 from tests.access.secured import problem, secured
 from tests.events.test_subscriptions import counting, sales, wait_for
 from tests.events.webhooks.receiver import answer, receiving
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.anyio
 

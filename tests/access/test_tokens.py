@@ -11,12 +11,12 @@ import pytest
 
 from ropewalk import Applied, Service
 from ropewalk.access.tokens import FetchTimings
-from tests import patient_httpx as httpx
 from tests.access.issuer import new_key, open_issuer
 from tests.access.secured import Secured, access_folder, bearer, problem, secured
-from tests.programs import NODE_MODULES
-from tests.requirements import require
-from tests.waiting import Wait
+from tests.harness.programs import NODE_MODULES
+from tests.harness.requirements import require
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import Wait
 
 pytestmark = pytest.mark.anyio
 

@@ -5,7 +5,7 @@ from datetime import timedelta
 import msgspec
 
 from ropewalk import App, Flow, this_step
-from tests.waiting import pause_up_to
+from tests.support.waiting import pause_up_to
 
 app = App("depot")
 

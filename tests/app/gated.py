@@ -8,7 +8,7 @@ from datetime import datetime
 from pathlib import Path
 
 from ropewalk import App, Flow, Refuse, this_step
-from tests.waiting import Wait
+from tests.support.waiting import Wait
 
 app = App("gated")
 

@@ -12,8 +12,8 @@ from click.testing import CliRunner
 from ropewalk import App
 from ropewalk.cli.main import main as cli
 from ropewalk.http.server import serving
-from tests import patient_httpx as httpx
-from tests.waiting import until
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until
 
 
 def placed_with(*names, cls="Placed"):

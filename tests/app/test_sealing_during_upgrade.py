@@ -7,7 +7,7 @@ from itertools import count
 import msgspec
 import pytest
 
-from benchmarks.commits import CHECKOUT, LAST_RELEASE
+from benchmarks.harness.commits import CHECKOUT, LAST_RELEASE
 from ropewalk.cli.launch.launcher import node_engine
 from ropewalk.core.codec import checksum
 from ropewalk.core.release_skew import PREVIOUS_RELEASE, RELEASE
@@ -15,9 +15,9 @@ from ropewalk.host.ports import claim_ports
 from ropewalk.storage.nats.local_servers import LocalServers, Ports
 from tests.app import sealing_clinic as clinic
 from tests.cli.test_archive import run
+from tests.harness.requirements import require_release
 from tests.linearizable.deployments import OldServer, Server
-from tests.requirements import require_release
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 async def started(folder, stack, *servers):

@@ -27,7 +27,7 @@ from tests.app.callables.test_stored_results import serving
 from tests.app.database.transactions.test_cancelled_timers import load_sample
 from tests.app.node.effects.journals import operate, settle, view
 from tests.app.test_secret_copies import BOTH, DAY, NEW, OLD, SECRET, dead_letters, has_plain, new_process  # noqa: F401
-from tests.waiting import until
+from tests.support.waiting import until
 
 Secret = Annotated[str, Encoded(OLD.encrypt, OLD.decrypt)]
 

@@ -28,7 +28,7 @@ from ropewalk.testing.virtual_time import run_virtual
 from tests.app.database.rows.test_history_upgrades import books, deploy, stored
 from tests.app.state_machine.execution.test_scheduler import Queue
 from tests.app.state_machine.followed_tables.rentals import linked
-from tests.waiting import until
+from tests.support.waiting import until
 
 WRITTEN = datetime(2027, 1, 1, tzinfo=UTC)
 FIELDS = {"id": int, "cents": int}

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.aging import Step, Workload, compare_ages
+from benchmarks.loads.aging import Step, Workload, compare_ages
 from benchmarks.measures import Scale, Setting
 
 

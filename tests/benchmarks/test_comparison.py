@@ -6,10 +6,10 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from benchmarks.children import Failure
-from benchmarks.command import main
-from benchmarks.commits import ROOT
-from benchmarks.comparison import Ratio, compare, ratios
+from benchmarks.harness.children import Failure
+from benchmarks.harness.command import main
+from benchmarks.harness.commits import ROOT
+from benchmarks.harness.comparison import Ratio, compare, ratios
 from benchmarks.measures import QUICK, Measure, Result
 from benchmarks.rows import Row
 

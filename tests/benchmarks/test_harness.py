@@ -13,14 +13,14 @@ import numpy as np
 import pytest
 from rich.console import Console
 
-from benchmarks.children import Failure, run_row
 from benchmarks.driving import drive
-from benchmarks.environment import look_around
+from benchmarks.harness.children import Failure, run_row
+from benchmarks.harness.environment import look_around
+from benchmarks.harness.picture import draw
+from benchmarks.harness.report import Report, resumed, to_checkpoint, to_json
+from benchmarks.harness.table import table
 from benchmarks.measures import Measure, Point, Result, Round, Scale, median_round
-from benchmarks.picture import draw
-from benchmarks.report import Report, resumed, to_checkpoint, to_json
 from benchmarks.rows import ROWS, Row
-from benchmarks.table import table
 
 TINY = Scale(rounds=1, seconds=0.01, share=0.001)
 

@@ -15,8 +15,8 @@ from examples.wholesale import app, population, transactions
 from examples.wholesale.workload import Size, last_name, random_call
 from ropewalk.advice.measurement.postgresql import installed
 from ropewalk.net.unix_sockets import SHORT_TEMPORARY_FOLDER
-from tests import patient_httpx as httpx
-from tests.requirements import require
+from tests.harness.requirements import require
+from tests.support import patient_httpx as httpx
 
 
 def outcome(response):

@@ -12,7 +12,7 @@ from tempfile import TemporaryFile
 from threading import Thread, Timer
 from typing import Any, NamedTuple
 
-from tests.preloaded import Forked
+from tests.support.preloaded import Forked
 
 ROOT = Path(__file__).parents[2]
 

@@ -12,12 +12,12 @@ from click.testing import CliRunner
 
 from ropewalk.cli.data.restored_work import PendingJobs, PendingWork
 from ropewalk.cli.main import main
-from tests import patient_httpx as httpx
 from tests.access.secured import access_folder
 from tests.cli.archived_app import add, app, numbers
 from tests.cli.running import asked, running
-from tests.object_store import object_store
-from tests.waiting import until_sync
+from tests.support import patient_httpx as httpx
+from tests.support.object_store import object_store
+from tests.support.waiting import until_sync
 
 SERVE = "serve", "tests.cli.archived_app:app"
 

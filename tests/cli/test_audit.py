@@ -11,10 +11,10 @@ from pathlib import Path
 import pytest
 
 from ropewalk import open_engine, open_node
-from tests import patient_httpx as httpx
 from tests.cli.running import ROOT, ropewalk, running
 from tests.runtime.counter import Add
 from tests.runtime.node.test_node import counters
+from tests.support import patient_httpx as httpx
 
 
 def fill(folder: Path) -> None:

@@ -9,9 +9,9 @@ from click.testing import CliRunner
 
 from ropewalk.cli.main import main
 from ropewalk.storage.transfer.backup_format import MAGIC
-from tests import patient_httpx as httpx
 from tests.cli.answering import serving
 from tests.cli.running import asked, ropewalk, running
+from tests.support import patient_httpx as httpx
 
 PURSES = [f"purse-{number}" for number in range(8)]
 

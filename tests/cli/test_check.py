@@ -10,10 +10,10 @@ from ropewalk import open_node
 from ropewalk.http import application, serving
 from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.systems.commerce.service import commerce
-from tests import patient_httpx as httpx
 from tests.access.secured import access_folder, secured
 from tests.cli.running import ropewalk, running
 from tests.runtime.served import client_of, counters
+from tests.support import patient_httpx as httpx
 
 APP = """
 from ropewalk import App, Flow

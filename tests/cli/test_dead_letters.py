@@ -7,9 +7,9 @@ import pytest
 from ropewalk import App, Refuse
 from ropewalk.core.limits import ASIDE_LISTED_MAX
 from ropewalk.http.builtin_routes.dead_letter_routes import RetryAside, retry_aside
-from tests import patient_httpx as httpx
 from tests.cli.running import ropewalk, running
-from tests.waiting import until, until_sync
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until, until_sync
 
 
 def test_an_operator_sees_what_raised_and_tries_it_again() -> None:

@@ -12,8 +12,8 @@ import pytest
 
 from ropewalk.cli.demos import demo as demo_command
 from ropewalk.host.ports import claim_ports
-from tests import patient_httpx as httpx
 from tests.cli.answering import BEHIND_A_PROXY
+from tests.support import patient_httpx as httpx
 
 REPOSITORY = Path(__file__).parents[2]
 

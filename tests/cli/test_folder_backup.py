@@ -15,13 +15,13 @@ from ropewalk.errors import Rejected
 from ropewalk.runtime.backups.backup import open_backup
 from ropewalk.storage.local.sqlite import open_folder
 from ropewalk.storage.transfer.backup_format import read_frames
-from tests import patient_httpx as httpx
 from tests.access.secured import secured
 from tests.access.test_data_marks import open_unguarded
 from tests.access.test_tokens import SERVICE, until
 from tests.cli.running import asked, running
 from tests.cli.test_backup import amounts, fill
 from tests.runtime.town import town
+from tests.support import patient_httpx as httpx
 from tests.systems.media import test_backup as media
 
 TOWN = ("serve", "tests.cli.divided:TOWN", "--engine")

@@ -13,7 +13,7 @@ from ropewalk.startup.garbage_collector import GarbageCollector
 from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual
 from tests.runtime.service.test_handles import COUNTERS, added
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def test_the_state_of_a_dropped_replica_is_freed(

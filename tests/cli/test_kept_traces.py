@@ -1,8 +1,8 @@
 """Traces that only the node keeps are told to nobody else: events, tasks and webhooks are as without them."""
 
-from tests import patient_httpx as httpx
 from tests.cli.running import running
-from tests.waiting import until_sync
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until_sync
 
 
 def test_events_say_nothing_of_traces_that_are_only_kept() -> None:

@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests import patient_httpx as httpx
 from tests.cli.running import running
+from tests.support import patient_httpx as httpx
 
 SOURCE = """
 import itertools, threading

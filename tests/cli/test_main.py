@@ -14,10 +14,10 @@ import ropewalk
 from ropewalk.__main__ import main as begin
 from ropewalk.cli.main import main
 from ropewalk.cli_toolkit.client import NO_SERVICE, TRY_AGAIN, Refusal
-from tests import preloaded
 from tests.cli.running import ROOT
 from tests.cli.running import ropewalk as forked
 from tests.cli.walking import every_command
+from tests.support import preloaded
 
 
 def test_every_listed_command_can_be_loaded_and_explains_itself() -> None:

@@ -24,10 +24,10 @@ from ropewalk.cli.launch.up import up
 from ropewalk.cli.main import main
 from ropewalk.storage.local.memory import MemoryEngine
 from tests.cli.running import ROOT
-from tests.ports import consecutive_ports
 from tests.runtime.backups.test_backup import back_up
 from tests.runtime.service.test_handles import COUNTERS, Add
-from tests.waiting import Wait
+from tests.support.ports import consecutive_ports
+from tests.support.waiting import Wait
 
 SERVICE = "tests.runtime.service.test_handles:COUNTERS"
 

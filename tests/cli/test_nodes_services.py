@@ -15,8 +15,8 @@ from ropewalk.coordination.sagas.state import State
 from ropewalk.coordination.sagas.worker import working
 from ropewalk.host.tasks import open_tasks
 from ropewalk.http.clients.client import connect
-from tests import patient_httpx as httpx
 from tests.events.webhooks.receiver import Receiver, receiving
+from tests.support import patient_httpx as httpx
 
 SERVICES = ("tests.coordination.bakery:bakery", "tests.coordination.bakery:heard")
 LOCKS = "ropewalk.coordination.locks.service:coordination"

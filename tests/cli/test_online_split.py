@@ -23,11 +23,11 @@ from ropewalk.host.ports import claim_ports
 from ropewalk.http import serving
 from ropewalk.runtime.cluster import headroom
 from ropewalk.storage.local.shared_memory import SharedMemory
-from tests import patient_httpx as httpx
 from tests.access.secured import secured
 from tests.cli import tenants
 from tests.cli.running import ROOT, asked, ropewalk, running
 from tests.runtime.service.test_handles import COUNTERS
+from tests.support import patient_httpx as httpx
 
 SPLIT = "/cluster/split"
 Tier = Enum("Tier", {"GOLD": "gold"})

@@ -4,7 +4,7 @@ import json
 import subprocess
 import sys
 
-from tests import patient_httpx as httpx
+from tests.support import patient_httpx as httpx
 
 SOURCE = """
 from ropewalk import App

@@ -27,9 +27,9 @@ from tests.events.test_subscriptions import counting, sales, sell_all, wait_for
 from tests.events.webhooks.receiver import receiving
 from tests.events.webhooks.shop import Shop
 from tests.runtime.cluster.test_placement import cluster, virtual
+from tests.support.waiting import until
 from tests.systems.clinical.cli.test_remote import run as run_clinical
 from tests.systems.clinical.sites import open_site, patient
-from tests.waiting import until
 
 pytestmark = pytest.mark.anyio
 

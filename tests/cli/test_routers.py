@@ -5,10 +5,10 @@ import re
 import signal
 from contextlib import suppress
 
-from tests import patient_httpx as httpx
 from tests.cli.running import ropewalk, running
 from tests.cli.test_workers import KEYS, _wait_ended, _workers
-from tests.waiting import until_sync
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until_sync
 
 SERVE = "serve", "tests.app.node.router.routed:app", "--workers", "2", "--partitions", "2"
 

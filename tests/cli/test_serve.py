@@ -17,8 +17,8 @@ from opentelemetry.proto.metrics.v1.metrics_pb2 import MetricsData
 from opentelemetry.proto.trace.v1.trace_pb2 import Status, TracesData
 
 from ropewalk.cli.main import main
-from tests import patient_httpx as httpx
 from tests.cli.running import ROOT, ropewalk, running
+from tests.support import patient_httpx as httpx
 
 SERVICE = "tests.cli.served:SERVICE"
 

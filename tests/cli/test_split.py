@@ -16,8 +16,8 @@ from ropewalk.cli.data import split as module
 from ropewalk.cli.main import main
 from ropewalk.coordination.transactions.client import transact
 from ropewalk.testing.workloads.transactions import Deposit, Move, bank
-from tests import patient_httpx as httpx
 from tests.cli.running import ropewalk, running
+from tests.support import patient_httpx as httpx
 
 SERVICE = """
 from ropewalk import Applied, Service

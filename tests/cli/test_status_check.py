@@ -7,7 +7,7 @@ from ropewalk import App, Flow, Refuse
 from ropewalk.errors import Bug
 from tests.console.consoles import consoled
 from tests.coordination.jobs.test_operating import command
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def test_a_stopped_partition_is_explained_and_fails_the_check():

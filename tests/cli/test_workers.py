@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
-from tests import patient_httpx as httpx
 from tests.cli.running import Running, ropewalk, running
-from tests.waiting import Wait
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import Wait
 
 SERVICE = "tests.cli.four_partitions:SERVICE"
 KEYS = [f"c{number}" for number in range(16)]

@@ -12,8 +12,8 @@ from ropewalk.http.server import serving
 from ropewalk.runtime.node.node import Node, open_nodes
 from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.storage.ports.engine import Engine
-from tests import patient_httpx as httpx
-from tests.waiting import Wait
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import Wait
 
 JSON = {"accept": "application/json"}
 AS_ROOT = {"ropewalk-who": "root"}

@@ -8,11 +8,11 @@ from ropewalk.console.limits import FORM_BYTES_MAX
 from ropewalk.host.system import now_ns
 from ropewalk.replication.caches.edge_node import open_proxy
 from ropewalk.testing.workloads.travel_services import travel
-from tests import patient_httpx as httpx
 from tests.console.consoles import AS_ROOT, JSON, Opened, form_of, stick
 from tests.console.test_pages import with_console
-from tests.local_key import LOCAL_KEY
 from tests.runtime.served import counters
+from tests.support import patient_httpx as httpx
+from tests.support.local_key import LOCAL_KEY
 
 PROXY = {"x-forwarded-for": "203.0.113.7"}
 RETRY = "/console/act/retry?service=flights&saga=t1"

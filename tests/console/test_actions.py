@@ -14,11 +14,11 @@ from ropewalk.coordination.locks.service import coordination_of
 from ropewalk.coordination.workflows.client import answer, start, wait_workflow
 from ropewalk.errors import NotAccepted, OutcomeUnknown
 from ropewalk.testing.workloads.travel_services import travel
-from tests import patient_httpx as httpx
 from tests.console.consoles import Opened, form_of, stick
 from tests.console.test_pages import with_console
 from tests.runtime.served import counters
-from tests.waiting import Wait
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import Wait
 
 
 async def act(browser: httpx.AsyncClient, address: str, why: str = "because") -> str:

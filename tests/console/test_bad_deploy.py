@@ -7,15 +7,15 @@ import os
 import time
 from contextlib import contextmanager
 
-from tests import patient_httpx as httpx
 from tests.cli.running import ROOT, ropewalk, running
 from tests.console.consoles import JSON
 from tests.console.pictures import check_picture
 from tests.console.test_browser import arrive, check, press, show
-from tests.page_edits import edited
+from tests.manual.page_edits import edited
+from tests.manual.test_docs import FENCE
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until_sync
 from tests.systems.logistics.map.browser import opened
-from tests.test_docs import FENCE
-from tests.waiting import until_sync
 
 BLOCKS = [body for _, _, body in FENCE.findall((ROOT / "docs/book/migrations.md").read_text())]
 GOOD, HELD_UP = range(1, 46), range(46, 61)

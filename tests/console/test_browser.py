@@ -11,12 +11,12 @@ from threading import Thread
 
 import pytest
 
-from tests import patient_httpx as httpx
 from tests.cli.running import Running, ropewalk, running
 from tests.console.consoles import JSON
-from tests.requirements import script
+from tests.harness.requirements import script
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until_sync
 from tests.systems.logistics.map.browser import Page, opened
-from tests.waiting import until_sync
 
 PATHS = (
     "", "/services", "/services/flights", "/sagas", "/sagas/t1", "/locks", "/events?service=flights-sagas", "/traces",

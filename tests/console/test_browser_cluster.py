@@ -11,11 +11,11 @@ from typing import Any
 
 import pytest
 
-from tests import patient_httpx as httpx
 from tests.cli.running import ropewalk
 from tests.cli.test_nodes import three_nodes
 from tests.console.pictures import check_picture
 from tests.console.test_browser import arrive, show, wait_for
+from tests.support import patient_httpx as httpx
 from tests.systems.logistics.map.browser import Page, opened
 
 WELL = "document.getElementById('now').textContent.includes('Each has all of its 3 copies up to date')"

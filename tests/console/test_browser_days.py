@@ -13,7 +13,7 @@ from tests.console.consoles import consoled
 from tests.console.shop import LONG_KEY, shop, until_alerts
 from tests.console.test_browser import show
 from tests.console.test_browser_shop import as_admin, sees
-from tests.waiting import Wait, until
+from tests.support.waiting import Wait, until
 
 TIMES = "[...document.querySelectorAll('main time')].map((each) => [each.dateTime, each.textContent])"
 PAGES = "", "/actions", "/users", "/traces", f"/traces/{'7' * 32}", "/jobs?service=shop&queue=ship", "/errors"

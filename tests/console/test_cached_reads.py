@@ -6,7 +6,7 @@ from ropewalk import open_node
 from ropewalk.console.cached_reads import Reads
 from ropewalk.storage.local.memory import MemoryEngine
 from tests.runtime.served import Add, Top, counters
-from tests.waiting import Wait
+from tests.support.waiting import Wait
 
 
 def test_an_answer_is_kept_until_the_partition_changes() -> None:

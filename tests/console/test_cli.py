@@ -8,8 +8,8 @@ import pytest
 from ropewalk.console.limits import ROWS_PAGE
 from ropewalk.net.security.local_key import key_at
 from ropewalk.storage.local.sqlite import partitions_in
-from tests import patient_httpx as httpx
 from tests.cli.running import asked, ropewalk, running
+from tests.support import patient_httpx as httpx
 
 
 def test_a_user_is_invited_signs_in_is_listed_and_removed() -> None:

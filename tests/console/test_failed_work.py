@@ -13,7 +13,7 @@ from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.access import test_console as secured
 from tests.console.billing import billing
 from tests.console.consoles import JSON, consoled, form_of
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 async def needs_of(console, *titles):

@@ -7,11 +7,11 @@ from typing import Any
 
 from ropewalk.console.limits import STREAMS_MAX
 from ropewalk.testing.workloads.travel_services import travel
-from tests import patient_httpx as httpx
 from tests.console.consoles import Opened, stick
 from tests.console.test_pages import with_console
 from tests.runtime.served import counters
-from tests.waiting import Wait
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import Wait
 
 
 async def events(stream: httpx.Response) -> AsyncIterator[tuple[str, Any]]:

@@ -26,8 +26,8 @@ from tests.console.test_browser import arrive, press
 from tests.console.test_browser_shop import as_admin, click, sees
 from tests.console.test_pages import with_console
 from tests.http.test_real_proxies import from_guide, is_up
+from tests.support.waiting import until, until_sync
 from tests.systems.logistics.map.browser import opened
-from tests.waiting import until, until_sync
 
 
 @dataclass

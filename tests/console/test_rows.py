@@ -28,9 +28,9 @@ from tests.app.database.transactions.test_history import books
 from tests.cli.running import ropewalk, running
 from tests.console.consoles import JSON, consoled, form_of
 from tests.console.test_browser import AXE, arrive, go_to, press
-from tests.requirements import script
+from tests.harness.requirements import script
+from tests.support.waiting import until
 from tests.systems.logistics.map.browser import opened as browser_at
-from tests.waiting import until
 
 Escaped = Annotated[str, AfterValidator(html.escape)]
 

@@ -24,7 +24,7 @@ from tests.coordination.jobs.test_operating import await_definitions, command, m
 from tests.coordination.sagas.test_task_jobs import flights
 from tests.coordination.sagas.test_tasks import begin
 from tests.runtime.served import counters
-from tests.waiting import Wait
+from tests.support.waiting import Wait
 
 
 class Target:

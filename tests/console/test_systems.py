@@ -22,13 +22,13 @@ from ropewalk.systems.payments.ach import write
 from ropewalk.systems.payments.ach.samples import MEADOW, bulk
 from ropewalk.systems.payments.demo import scenario
 from ropewalk.systems.payments.service import payments_with
-from tests import patient_httpx as httpx
 from tests.console.consoles import Opened, consoled
 from tests.console.test_browser import check, show
 from tests.console.test_pages import with_console
 from tests.runtime.served import counters
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until
 from tests.systems.logistics.map.browser import Page, opened
-from tests.waiting import until
 
 
 @pytest.fixture(scope="module")

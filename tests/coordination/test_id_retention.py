@@ -29,7 +29,7 @@ from ropewalk.testing.workloads.transactions import Deposit, Move, bank
 from ropewalk.testing.workloads.travel_services import TRIP, Stock, Trip, houses, travel
 from tests.coordination.joined import Joined
 from tests.runtime.backups.test_backup import restored
-from tests.waiting import until
+from tests.support.waiting import until
 
 HOUR_NS = 3_600 * 10**9
 BOOKED, REFUSED = Trip("t1", "F1", "H1"), Trip("t2", "F2", "H1")

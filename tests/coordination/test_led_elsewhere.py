@@ -38,7 +38,7 @@ from tests.events.test_views_rebuilt import sales as sold
 from tests.runtime.elsewhere import as_elsewhere
 from tests.runtime.replicas.test_replicas import two_nodes
 from tests.runtime.service.test_handles import Add
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def followed_from_afar(service: Service) -> Service:

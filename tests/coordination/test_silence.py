@@ -15,7 +15,7 @@ from ropewalk.events.subscriptions import following
 from ropewalk.http.clients import transport
 from ropewalk.http.server import serving
 from tests.events.test_subscriptions import counting, sales, sell_all, wait_until_counted
-from tests.relay import relaying
+from tests.support.relay import relaying
 
 
 @pytest.fixture(autouse=True)

@@ -22,9 +22,9 @@ from ropewalk.runtime.node.node import Node, open_node
 from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.storage.local.sqlite import SqliteEngine
 from ropewalk.storage.ports.engine import Engine
-from tests import patient_httpx as httpx
 from tests.events.webhooks.receiver import Receiver, receiving
-from tests.spans import collected
+from tests.support import patient_httpx as httpx
+from tests.support.spans import collected
 
 TRACE_ID = "0af7651916cd43dd8448eb211c80319c"
 CALLER = {"traceparent": f"00-{TRACE_ID}-b7ad6b7169203331-01"}

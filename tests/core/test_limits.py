@@ -1,4 +1,4 @@
-"""Limits that contradict each other do not load; that each has a reason is checked in tests/test_promises.py."""
+"""Limits that contradict each other do not load. tests/style/test_promises.py checks that each has a reason."""
 
 from pathlib import Path
 

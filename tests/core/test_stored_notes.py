@@ -15,7 +15,7 @@ from ropewalk.core.partitioning import PartitionId
 from ropewalk.core.result_digests import NOTED_WITHIN
 from ropewalk.storage.local.memory import MemorySegmentStore
 from tests.coordination.rooms import rooms
-from tests.stored import records_in
+from tests.support.stored import records_in
 
 STORED = Path(__file__).parent / "stored" / "notes.txt"
 RECORDS = records_in(STORED, machine_version_max=1)

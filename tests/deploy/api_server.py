@@ -5,9 +5,9 @@ import subprocess
 from contextlib import ExitStack, contextmanager, suppress
 
 from ropewalk.host.ports import claim_ports
-from tests import patient_httpx as httpx
 from tests.deploy.test_files import said
-from tests.waiting import until_sync
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until_sync
 
 TOKEN = "test-only-token"
 

@@ -14,10 +14,10 @@ import yaml
 
 from ropewalk.access import create_access_folders
 from ropewalk.host.ports import claim_ports
-from tests import patient_httpx as httpx
 from tests.deploy.test_files import DEPLOY, PROGRAMS, said
-from tests.preloaded import Forked
-from tests.waiting import until_sync
+from tests.support import patient_httpx as httpx
+from tests.support.preloaded import Forked
+from tests.support.waiting import until_sync
 
 ADDRESSES = ["127.0.0.2", "127.0.0.3", "127.0.0.4"]
 REGIONS = ["eu-west", "eu-north", "us-east"]

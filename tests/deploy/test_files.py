@@ -21,9 +21,9 @@ from ropewalk.storage.nats.connection import check_syncs, connect
 from ropewalk.storage.nats.engine import open_nats
 from ropewalk.storage.nats.reports import Monitors
 from ropewalk.storage.nats.security import Security
-from tests import patient_httpx as httpx
 from tests.access.test_certificates import redate
-from tests.waiting import Wait
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import Wait
 
 DEPLOY = Path(__file__).parents[2] / "deploy"
 CONFIG = DEPLOY / "helm" / "nats.conf"

@@ -5,12 +5,12 @@ import ssl
 
 import pytest
 
-from tests import patient_httpx as httpx
 from tests.app.data_tools.test_export import run
 from tests.deploy.containers import ADDRESSES, REGIONS, Containers, rendered
 from tests.deploy.test_files import said
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until_sync
 from tests.systems.commerce.checkout.shops import GOODS
-from tests.waiting import until_sync
 
 CARD, BANK = "9912345678901239", "991000122"
 FILES = "/etc/ropewalk/secrets/files"

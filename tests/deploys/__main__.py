@@ -1,7 +1,7 @@
 """Runs generated deploys and rollbacks: `python -m tests.deploys --seeds 200`, or `--seed 7` with its trace."""
 
 from tests.deploys.histories import DeployHistory
-from tests.seed_runs import seeds_command
+from tests.support.seed_runs import seeds_command
 
 if __name__ == "__main__":
     verdict = "Every value was right, or was refused."

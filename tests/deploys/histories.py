@@ -29,10 +29,10 @@ from ropewalk.runtime.backups.backup import open_backup
 from ropewalk.runtime.backups.restore import restore
 from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, seeded, virtual_loop
-from tests import patient_httpx as httpx
 from tests.deploys.releases import Program, Release, releases
 from tests.runtime.partition.test_leader import seconds_pass
-from tests.splitting import split
+from tests.support import patient_httpx as httpx
+from tests.support.splitting import split
 
 RELEASES, STARTS, CALLS, IDS = 6, 6, 12, range(6)
 CARDS = 10

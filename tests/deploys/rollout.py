@@ -15,11 +15,11 @@ from random import Random
 
 import click
 
-from benchmarks import commits
+from benchmarks.harness import commits
 from tests.deploys import rollout_app
 from tests.rolling_upgrade.__main__ import CALLERS, Load, check
 from tests.rolling_upgrade.cluster import NODES, Cluster
-from tests.waiting import Wait
+from tests.support.waiting import Wait
 
 
 class AppCluster(Cluster):

@@ -8,7 +8,7 @@ from itertools import takewhile, zip_longest
 from operator import eq
 from pathlib import Path
 
-from benchmarks.commits import PREVIOUS, ROOT, installed, select_todays_rules
+from benchmarks.harness.commits import PREVIOUS, ROOT, installed, select_todays_rules
 
 CONTEXT_CHARS = 400
 

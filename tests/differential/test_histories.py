@@ -6,11 +6,11 @@ from itertools import chain
 
 import pytest
 
-from benchmarks.commits import PREVIOUS
+from benchmarks.harness.commits import PREVIOUS
 from ropewalk.app.state_machine.state import AppState
 from tests.differential.comparison import first_difference, released_histories
 from tests.differential.histories import history
-from tests.requirements import require_release
+from tests.harness.requirements import require_release
 
 SEEDS, CALLS = (0, 1, 2, 3, 4, 6), 90
 

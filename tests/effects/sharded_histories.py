@@ -13,8 +13,8 @@ from ropewalk.coordination.jobs.messages import AddShards, GetJob, JobView, List
 from ropewalk.testing.virtual_time import virtual_loop
 from tests.effects.histories import OrderHistory
 from tests.effects.machines import pause
-from tests.splitting import begin_split
-from tests.waiting import until
+from tests.support.splitting import begin_split
+from tests.support.waiting import until
 
 LETTERS = """
 @dataclass

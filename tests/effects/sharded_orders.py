@@ -22,8 +22,8 @@ from ropewalk.coordination.workflows.state import State
 from ropewalk.testing.virtual_time import run_virtual, seeded, virtual_loop
 from tests.effects.machines import Machine, pause
 from tests.effects.provider import Provider
-from tests.seed_runs import seeds_command
-from tests.splitting import split
+from tests.support.seed_runs import seeds_command
+from tests.support.splitting import split
 
 ENDS = "stops", "kills", "kills", "lost disks", "lost disks"
 

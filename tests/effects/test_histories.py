@@ -5,7 +5,7 @@ import pytest
 from ropewalk import Refuse
 from tests.effects.histories import OrderHistory
 from tests.effects.sharded_histories import history_of
-from tests.known_seeds import known_first
+from tests.support.known_seeds import known_first
 
 OMISSIONS = {
     "after_archive": (", after_archive=True", "", "has had an effect"),

@@ -11,7 +11,7 @@ from ropewalk.http.server import serving
 from ropewalk.runtime.calls.event_readers import name_of_deployment, readers_in
 from ropewalk.storage.local.memory import MemoryEngine
 from tests.events.test_subscriptions import counted, counting, sales, sell_all, wait_for
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.anyio
 

@@ -18,13 +18,13 @@ from ropewalk.runtime.partition.leader import Leader
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.service.online_split import SplitRequest
 from ropewalk.testing.virtual_time import run_virtual
-from tests import patient_httpx as httpx
 from tests.app.node.background.test_attention import Disks
 from tests.app.state_machine.splits.test_events import SUBSCRIBER
 from tests.events.webhooks.receiver import receiving
 from tests.runtime.partition.test_leader import seconds_pass
-from tests.splitting import begin_split, wait_for_split
-from tests.waiting import until
+from tests.support import patient_httpx as httpx
+from tests.support.splitting import begin_split, wait_for_split
+from tests.support.waiting import until
 
 app = App("meters", webhooks=True)
 COUNTS = list(range(1, 31))

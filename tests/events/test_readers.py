@@ -35,8 +35,8 @@ from tests.events.test_subscriptions import counting, sales, sell_all, wait_for
 from tests.events.webhooks.shop import numbered
 from tests.events.webhooks.test_deliveries import play
 from tests.runtime.partition.test_leader import seconds_pass
-from tests.splitting import split
-from tests.waiting import until
+from tests.support.splitting import split
+from tests.support.waiting import until
 
 BOUND = 40_000
 DAY_NS = 86_400 * 10**9

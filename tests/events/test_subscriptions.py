@@ -36,8 +36,8 @@ from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.replicas.repartition import renumber, split
 from ropewalk.runtime.service.handles import ServiceHandle
 from ropewalk.storage.local.memory import MemoryEngine
-from tests.spans import collected
-from tests.waiting import Wait, until
+from tests.support.spans import collected
+from tests.support.waiting import Wait, until
 
 LARGE = EVENTS_BYTES_KEPT // 4
 """Four events of this size are more than is kept."""

@@ -35,7 +35,7 @@ from ropewalk.testing.simulation.harness import Activity
 from ropewalk.testing.verdict import Passed, Violation
 from ropewalk.testing.virtual_time import seeded, virtual_loop
 from tests.generated import apps
-from tests.waiting import until
+from tests.support.waiting import until
 
 _QUERIES = 5
 _POLL_S = 0.11

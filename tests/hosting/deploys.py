@@ -19,13 +19,13 @@ import psycopg
 
 from ropewalk.advice.measurement.postgresql import installed
 from ropewalk.runtime.cluster.balancer import BALANCE_S
-from tests import patient_httpx as httpx
 from tests.hosting.bank import MISTAKES, Release
 from tests.hosting.checker import anomalies, differences
 from tests.hosting.instances import POLL_S, Platform
 from tests.hosting.load import CALLERS, Load
 from tests.storage.postgresql.conftest import running_server
-from tests.waiting import LIMIT_S, Wait, until
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import LIMIT_S, Wait, until
 
 TWENTY = {
     "addition": 4,

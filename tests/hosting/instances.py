@@ -12,10 +12,10 @@ from itertools import count
 
 from ropewalk.host.ports import claim_ports
 from ropewalk.host.system import end_with_parent
-from tests import patient_httpx as httpx
 from tests.cli.running import ROOT
-from tests.preloaded import Forked
-from tests.waiting import Wait, until
+from tests.support import patient_httpx as httpx
+from tests.support.preloaded import Forked
+from tests.support.waiting import Wait, until
 
 GRACE_S = 10
 """The time from SIGTERM to SIGKILL, as on Cloud Run."""

@@ -4,10 +4,10 @@ import time
 from collections import Counter
 from itertools import count
 
-from tests import patient_httpx as httpx
 from tests.hosting.bank import Release
 from tests.hosting.checker import Payment
-from tests.waiting import Wait, pause_up_to, until
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import Wait, pause_up_to, until
 
 ACCOUNTS = 24
 CALLERS = 4

@@ -7,7 +7,7 @@ from starlette.responses import PlainTextResponse
 
 from ropewalk.http.asgi_tunnel import answer_request, forward_request
 from ropewalk.net.unix_sockets import connect_unix, serving_unix
-from tests.waiting import pause, until
+from tests.support.waiting import pause, until
 
 
 @pytest.mark.anyio

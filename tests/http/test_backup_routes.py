@@ -14,10 +14,10 @@ from ropewalk.runtime.node.node import Node, open_nodes
 from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.storage.transfer.backup_format import Head, read_frames
-from tests import patient_httpx as httpx
 from tests.runtime.backups.test_backup import restored
 from tests.runtime.town import Fill, town
-from tests.waiting import until
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until
 
 
 def run(body: Callable[[Node, str, httpx.AsyncClient], Awaitable[None]]) -> None:

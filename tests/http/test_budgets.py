@@ -22,7 +22,7 @@ from ropewalk.http.budgets import BUDGETS, Budgets, admit
 from ropewalk.http.problems import Problem
 from tests.access.secured import access_folder, bearer
 from tests.http.tenants_app import app, report
-from tests.waiting import until, until_sync
+from tests.support.waiting import until, until_sync
 
 CONNECTIONS, BUFFER_MB, GROWTH_MB = 16, 32, 150
 SERVE = "serve", "tests.http.tenants_app:app"

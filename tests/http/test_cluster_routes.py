@@ -7,8 +7,8 @@ from ropewalk import open_node
 from ropewalk.extensions import why_uncompiled
 from ropewalk.http.server import serving
 from ropewalk.storage.local.shared_memory import SharedMemory
-from tests import patient_httpx as httpx
 from tests.runtime.service.test_handles import COUNTERS
+from tests.support import patient_httpx as httpx
 
 
 def test_any_node_tells_who_leads_and_moves_it() -> None:

@@ -8,8 +8,8 @@ import msgspec
 
 from ropewalk import Service, open_engine, open_node
 from ropewalk.http.server import serving
-from tests import patient_httpx as httpx
 from tests.runtime.counter import Add, Command, apply
+from tests.support import patient_httpx as httpx
 
 FEATURES = (
     "ropewalk.coordination",

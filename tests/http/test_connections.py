@@ -18,7 +18,7 @@ from ropewalk.http.server import serving, serving_application
 from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.service.operations import Operation
 from tests.runtime.served import counters, with_operations
-from tests.waiting import until
+from tests.support.waiting import until
 
 GET = b"GET /health HTTP/1.1\r\nHost: here\r\n\r\n"
 ADD = b'{"counter": "a", "amount": 1}'

@@ -34,12 +34,12 @@ from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.calls import Bounds
 from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
-from tests import patient_httpx as httpx
 from tests.access.secured import problem, secured
 from tests.http.test_connections import GET, Answer, Client, connected
 from tests.runtime.cluster.test_placement import cluster
 from tests.runtime.replicas.test_replicas import passed
-from tests.waiting import Wait, until
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import Wait, until
 
 pytestmark = pytest.mark.anyio
 

@@ -33,7 +33,7 @@ from tests.http.test_connections import connected
 from tests.http.test_direct_commands import Counted, client_of
 from tests.runtime.cluster.test_placement import cluster
 from tests.runtime.replicas.test_replicas import passed
-from tests.waiting import Wait, until
+from tests.support.waiting import Wait, until
 
 pytestmark = pytest.mark.anyio
 

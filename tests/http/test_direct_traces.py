@@ -15,8 +15,8 @@ from ropewalk.storage.local.shared_memory import SharedMemory
 from tests.app.node.router.routed import client_of, request
 from tests.http.test_direct_commands import Counted
 from tests.http.test_direct_queries import club
-from tests.spans import collected
-from tests.waiting import until
+from tests.support.spans import collected
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.anyio
 

@@ -12,7 +12,7 @@ from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.calls import Bounds
 from tests.http.test_connections import ADD, Answer, connected
 from tests.runtime.served import counters
-from tests.waiting import Wait, until
+from tests.support.waiting import Wait, until
 
 REQUEST = b"POST /commands/Add HTTP/1.1\r\nHost: here\r\nContent-Length: %d\r\n\r\n%b" % (len(ADD), ADD)
 

@@ -17,8 +17,8 @@ from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.calls import Bounds
 from ropewalk.runtime.service.operations import Operation, Parameter
 from ropewalk.runtime.service.service import Service
-from tests import patient_httpx as httpx
 from tests.runtime.served import client_of, counters, problem, with_operations
+from tests.support import patient_httpx as httpx
 
 Story = Callable[[httpx.AsyncClient], Awaitable[None]]
 

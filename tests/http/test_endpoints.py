@@ -19,8 +19,8 @@ from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority
 from ropewalk.runtime.service.handles import Reply, ServiceHandle
 from ropewalk.runtime.service.operations import COMMAND_PARAMETERS
 from ropewalk.storage.ports.read_levels import STRONG, AtLeast, Stale
-from tests import patient_httpx as httpx
 from tests.runtime.served import Add, client_of, counters, with_operations
+from tests.support import patient_httpx as httpx
 
 
 class Raise(msgspec.Struct, frozen=True, tag=True):

@@ -22,11 +22,11 @@ from ropewalk.http.server import serving_application
 from ropewalk.observability.traces import below
 from ropewalk.runtime.calls import pipeline
 from ropewalk.runtime.service.operations import Operation
-from tests import patient_httpx as httpx
 from tests.access.secured import access_folder, problem, secured
 from tests.http.test_direct_commands import Counted, keyed
 from tests.http.test_direct_commands import app as counters
 from tests.http.wallets import app
+from tests.support import patient_httpx as httpx
 
 pytestmark = pytest.mark.anyio
 

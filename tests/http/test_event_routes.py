@@ -9,9 +9,9 @@ import pytest
 from ropewalk.core import event_feed
 from ropewalk.http.builtin_routes import event_routes as following
 from ropewalk.runtime.node.node import Node
-from tests import patient_httpx as httpx
 from tests.runtime.served import client_of, problem
 from tests.runtime.town import SOURCE, TARGET, Fill, Pay, town
+from tests.support import patient_httpx as httpx
 
 
 def run(check: Callable[[httpx.AsyncClient, Node], Awaitable[None]]) -> None:

@@ -27,8 +27,8 @@ from tests.access.secured import secured
 from tests.http.test_direct_commands import Counted, client_of
 from tests.runtime.cluster.test_placement import cluster
 from tests.runtime.replicas.test_replicas import passed
-from tests.splitting import split
-from tests.waiting import Wait, until
+from tests.support.splitting import split
+from tests.support.waiting import Wait, until
 
 NAMES = [f"p{number}" for number in range(24)]
 

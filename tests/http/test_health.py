@@ -23,9 +23,9 @@ from ropewalk.http.server import serving
 from ropewalk.storage.local.memory import MemoryEngine, MemoryLog
 from ropewalk.storage.ports.engine import Storage
 from ropewalk.testing.workloads.transactions import Move, bank
-from tests import patient_httpx as httpx
 from tests.runtime.served import Add, Break, client_of, counters
-from tests.waiting import until
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until
 
 
 class FullDisk(MemoryLog):

@@ -8,8 +8,8 @@ from ropewalk import open_node
 from ropewalk.errors import Rejected
 from ropewalk.http.server import serving
 from ropewalk.storage.local.memory import MemoryEngine
-from tests import patient_httpx as httpx
 from tests.runtime.served import counters
+from tests.support import patient_httpx as httpx
 
 PROXY = {"x-forwarded-for": "192.0.2.1"}
 

@@ -20,11 +20,11 @@ from ropewalk.systems.payments.routes.cards import card_operations
 from ropewalk.systems.payments.service import payments
 from ropewalk.testing.workloads.transactions import bank
 from ropewalk.testing.workloads.travel_services import travel
-from tests import patient_httpx as httpx
 from tests.events.webhooks.shop import orders
 from tests.runtime.gated import GatedLog
 from tests.runtime.served import client_of, counters, problem
-from tests.waiting import until
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until
 
 
 def ask(story: Callable[[httpx.AsyncClient], Awaitable[None]]) -> None:

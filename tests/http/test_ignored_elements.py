@@ -6,8 +6,8 @@ import pytest
 from starlette.responses import Response
 
 from ropewalk.http import IgnoredElement, add_warning_headers, parse_warning_headers, report_ignored
-from tests.attention import ignored_notices
 from tests.runtime.served import client_of, counters
+from tests.support.attention import ignored_notices
 
 
 @pytest.mark.anyio

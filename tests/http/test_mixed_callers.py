@@ -25,14 +25,14 @@ from ropewalk.http.protocol.direct_batches import DirectBatch
 from ropewalk.runtime import extend
 from ropewalk.runtime.calls import pipeline
 from ropewalk.storage.local.shared_memory import SharedMemory
-from tests import patient_httpx as httpx
 from tests.access.issuer import open_issuer
 from tests.access.secured import access_folder, bearer
 from tests.app.node.router.routed import HERE, client_of
 from tests.cli.running import running
 from tests.http.test_connections import Client
 from tests.http.wallets import app
-from tests.waiting import until
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.anyio
 

@@ -11,10 +11,10 @@ from ropewalk.http.problems import Problem
 from ropewalk.net.resilience.deadlines import deadline_in
 from ropewalk.net.security.local_key import LOCAL_KEY_VARIABLE, key_at, own_key
 from ropewalk.replication.caches.edge_node import open_proxy
-from tests import patient_httpx as httpx
 from tests.console.consoles import Opened
 from tests.console.test_pages import with_console
 from tests.runtime.served import counters
+from tests.support import patient_httpx as httpx
 
 
 @pytest.fixture(autouse=True)

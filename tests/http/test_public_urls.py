@@ -16,8 +16,8 @@ from ropewalk.replication.sites.service import at_site
 from ropewalk.runtime.node.node import open_nodes
 from ropewalk.systems.clinical.service import clinical_with
 from ropewalk.systems.logistics.service import logistics_with
-from tests import patient_httpx as httpx
 from tests.runtime.served import client_of, counters
+from tests.support import patient_httpx as httpx
 
 PUBLIC = "https://example.org/a/b"
 PROXY = {"x-forwarded-proto": "https", "x-forwarded-host": "example.org", "x-forwarded-prefix": "/a/b/"}

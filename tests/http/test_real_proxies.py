@@ -15,12 +15,12 @@ from starlette.responses import Response
 from ropewalk.host.ports import claim_ports
 from ropewalk.http.protocol.connections import ConnectionBounds
 from ropewalk.http.server import serving_application
-from tests import patient_httpx as httpx
 from tests.access.secured import bearer
 from tests.cli.test_archive import run
 from tests.http.tenants_app import app, pad, report
 from tests.http.test_budgets import SERVE, served
-from tests.waiting import pause_thread, until_sync
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import pause_thread, until_sync
 
 GUIDE = (Path(__file__).parents[2] / "docs/operations/deployment.md").read_text()
 

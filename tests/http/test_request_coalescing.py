@@ -8,7 +8,7 @@ import pytest
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected, RopewalkError
 from ropewalk.http.request_coalescing import CoalescingRule, RequestCoalescer
 from ropewalk.testing.virtual_time import run_virtual
-from tests.waiting import until
+from tests.support.waiting import until
 
 Words = tuple[str, ...]
 

@@ -12,7 +12,7 @@ from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.host.ports import claim_ports
 from ropewalk.http.reverse_proxy import ForwardedRequest, ReverseProxy, forwarding, passed_of
 from ropewalk.http.server import serving_application
-from tests import patient_httpx as httpx
+from tests.support import patient_httpx as httpx
 
 Say = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 CUT = b"(cut)"

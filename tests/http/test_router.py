@@ -35,8 +35,8 @@ from ropewalk.http.endpoints import CallOptions, operation_of, operations_of
 from ropewalk.http.problems import Problem
 from ropewalk.http.router import EncodedRouter, Router, after_number
 from ropewalk.runtime.service.handles import Reply, ServiceHandle
-from tests import patient_httpx as httpx
 from tests.runtime.served import client_of, problem, with_operations
+from tests.support import patient_httpx as httpx
 
 CSV = b"\xef\xbb\xbfisbn,title\r\n3,Ulysses\r\n1,Emma\r\n2,Dracula\r\n"
 

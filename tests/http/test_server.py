@@ -14,9 +14,9 @@ from ropewalk.http.application import Edge
 from ropewalk.http.protocol.request_cycle import RequestCycle
 from ropewalk.http.server import serving
 from ropewalk.net.listener import open_listener
-from tests import patient_httpx as httpx
 from tests.runtime.served import client_of, counters
-from tests.waiting import Wait, until
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import Wait, until
 
 
 def test_a_port_that_is_taken_is_told_with_its_number() -> None:

@@ -22,9 +22,9 @@ from ropewalk.http.server import serving
 from ropewalk.runtime.node.node import Node, open_nodes
 from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.workloads.travel_services import Stock, Trip, travel
-from tests import patient_httpx as httpx
 from tests.events.test_subscriptions import Sell, counting, sales, wait_for
 from tests.runtime.served import Add, counters, problem
+from tests.support import patient_httpx as httpx
 
 
 @asynccontextmanager

@@ -13,9 +13,9 @@ from ropewalk.http.clients import transport as over_http
 from ropewalk.http.clients.transport import HttpRequest, HttpTarget, call, keys, open_client, service_at
 from ropewalk.http.server import serving
 from ropewalk.net.resilience.deadlines import deadline_in
-from tests import patient_httpx as httpx
-from tests.relay import Relay, relaying
 from tests.runtime.served import Add, counters
+from tests.support import patient_httpx as httpx
+from tests.support.relay import Relay, relaying
 
 Story = Callable[[Relay], Awaitable[None]]
 

@@ -21,9 +21,9 @@ from ropewalk.net.resilience.outcomes import ForeignAnswer, HealthSignal, Unreac
 from ropewalk.net.resilience.retries import Idempotency
 from ropewalk.observability.traces import request_span
 from ropewalk.runtime.partition.calls import Bounds
-from tests import patient_httpx as httpx
 from tests.runtime.served import Add, counters
-from tests.spans import collected
+from tests.support import patient_httpx as httpx
+from tests.support.spans import collected
 
 Handler = Callable[[httpx.Request], Coroutine[None, None, httpx.Response]]
 

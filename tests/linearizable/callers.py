@@ -17,7 +17,7 @@ from ropewalk.http.clients.transport import HttpRequest
 from ropewalk.net.resilience.deadlines import deadline_in
 from ropewalk.testing.checkers.linearizability import Broken, Holds, Operation, check_linearizable
 from tests.linearizable import counters
-from tests.waiting import Wait, pause_up_to, until
+from tests.support.waiting import Wait, pause_up_to, until
 
 IDS = [f"counter-{number}" for number in range(8)]
 MANY_IDS = [*IDS, *(f"{kind}-{number}" for kind in ("other", "timed") for number in range(128))]

@@ -6,7 +6,7 @@ import signal
 import subprocess
 from math import inf
 
-from benchmarks import commits
+from benchmarks.harness import commits
 from ropewalk.cli.launch.launcher import node_engine
 from ropewalk.host.ports import claim_ports
 from ropewalk.http.clients.transport import HttpRequest, service_at
@@ -14,9 +14,9 @@ from ropewalk.storage.nats.local_servers import LocalServers, Ports
 from ropewalk.testing.cluster import clock_skew
 from tests.cli.running import ROOT
 from tests.linearizable.callers import IDS, MANY_IDS, patiently, respond, send
-from tests.preloaded import Forked
 from tests.soak.nodes import kill, valid_attempts, workers_of
-from tests.waiting import Wait, until
+from tests.support.preloaded import Forked
+from tests.support.waiting import Wait, until
 
 PARTITIONS = 3
 SERVE = "serve", "tests.linearizable.counters:app", "--partitions", str(PARTITIONS)

@@ -11,7 +11,7 @@ from tests.linearizable.callers import IDS, Callers, patiently, send
 from tests.linearizable.counters import app
 from tests.linearizable.deployments import PARTITIONS, Followers, Nodes, Optimistic, Upgrade, Workers
 from tests.linearizable.lone_clients import LoneClients
-from tests.waiting import Wait, until
+from tests.support.waiting import Wait, until
 
 SHAPES = {"workers": Workers, "optimistic": Optimistic, "nodes": Nodes, "followers": Followers, "upgrade": Upgrade}
 PARTITIONS_MAX = 12

@@ -20,7 +20,7 @@ from ropewalk.net.acceptor import ACCEPTS_MAX, Acceptor
 from ropewalk.net.listener import open_listener, reserve_port
 from tests.access.secured import access_folder, trusting
 from tests.runtime.served import counters
-from tests.waiting import until
+from tests.support.waiting import until
 
 GET = b"GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n"
 

@@ -13,7 +13,7 @@ from ropewalk.net.unix_rpc import UnixConnection, UnixRpc, connect_rpc
 from ropewalk.net.unix_sockets import connect_unix
 from ropewalk.observability.metrics import REGISTRY
 from ropewalk.runtime.calls.remote_partition import RemotePartition
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.anyio
 

@@ -14,12 +14,12 @@ from ropewalk.events.webhooks import with_webhooks
 from ropewalk.http import FEEDS, GetFeeds, connect, serving
 from ropewalk.http.reverse_proxy import ForwardedRequest, forwarding
 from ropewalk.replication.sites.exchange import Exchange
-from tests import patient_httpx as httpx
 from tests.events.webhooks.receiver import CLOSED, answer, receiving
 from tests.runtime.service.test_handles import COUNTERS
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until
 from tests.systems.clinical.sites import open_site
 from tests.systems.clinical.test_strong import caught_up
-from tests.waiting import until
 
 pytestmark = pytest.mark.anyio
 

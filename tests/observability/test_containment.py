@@ -13,7 +13,7 @@ from ropewalk.runtime.partition import calls, inbox, leader
 from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
 from tests.runtime.partition.test_leader import seconds_pass
-from tests.spans import collected
+from tests.support.spans import collected
 
 PLACES = [
     None,

@@ -26,7 +26,7 @@ from ropewalk.observability.trace_buffer import (
     TraceBuffer,
 )
 from ropewalk.runtime.service.operations import Operation
-from tests import patient_httpx as httpx
+from tests.support import patient_httpx as httpx
 
 
 def span(trace: int, number: int = 0, *, took_ns: int = 1, failed: str = "") -> KeptSpan:

@@ -7,7 +7,7 @@ from opentelemetry.trace import StatusCode
 
 from tests.http.test_edge import GREET
 from tests.runtime.served import client_of, counters, with_operations
-from tests.spans import collected
+from tests.support.spans import collected
 
 
 def spans_of(*, headers: dict[str, str]) -> dict[str, ReadableSpan]:

@@ -15,8 +15,8 @@ from ropewalk.observability.traces import TRACER, below, headers_of
 from ropewalk.runtime.node.node import Node, open_node
 from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.storage.local.sqlite import SqliteEngine
-from tests.spans import collected
-from tests.waiting import Wait, until
+from tests.support.spans import collected
+from tests.support.waiting import Wait, until
 
 
 class Pass(msgspec.Struct, frozen=True, tag=True):

@@ -17,9 +17,8 @@ from pathlib import Path
 
 import click
 
-from benchmarks import commits
+from benchmarks.harness import commits
 from ropewalk.host.tasks import background_tasks
-from tests import patient_httpx as httpx
 from tests.rolling_upgrade import echoes, letters, orders, orders_client, parcels, tallies, trips, wallets
 from tests.rolling_upgrade.cluster import NODES, RETRYABLE, TIMEOUT_S, Cluster
 from tests.rolling_upgrade.neighbour_workloads import Echoes, Trips
@@ -27,7 +26,8 @@ from tests.rolling_upgrade.orders_workload import Orders
 from tests.rolling_upgrade.parcels_workload import Parcels
 from tests.rolling_upgrade.system_workloads import Checkouts, InstantPayments
 from tests.rolling_upgrade.workloads import DeadLetters, Payments, Tallies, Transfers, Wallets
-from tests.waiting import pause_up_to, until
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import pause_up_to, until
 
 WORKLOADS = {
     "tallies": Tallies,

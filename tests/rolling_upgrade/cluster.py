@@ -9,12 +9,12 @@ import time
 from collections import Counter
 from contextlib import suppress
 
-from benchmarks import commits
+from benchmarks.harness import commits
 from ropewalk.host.ports import claim_ports
 from ropewalk.host.system import end_with_parent
 from ropewalk.storage.nats.local_servers import LocalServers, Ports
-from tests import patient_httpx as httpx
-from tests.waiting import Wait, pause_up_to
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import Wait, pause_up_to
 
 NODES = range(3)
 TIMEOUT_S = 240

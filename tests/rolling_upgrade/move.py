@@ -13,7 +13,7 @@ from pathlib import Path
 
 import click
 
-from benchmarks import commits
+from benchmarks.harness import commits
 from tests.rolling_upgrade import visits
 from tests.rolling_upgrade.__main__ import CALLERS, Load
 from tests.rolling_upgrade.cluster import NODES, STOP_S, TIMEOUT_S, Cluster

@@ -7,7 +7,7 @@ from ropewalk.host.ports import claim_ports
 from tests.rolling_upgrade import trips
 from tests.rolling_upgrade.cluster import NODES, TIMEOUT_S
 from tests.rolling_upgrade.workloads import Workload
-from tests.waiting import until
+from tests.support.waiting import until
 
 RELEASES = ("old", "new")
 

@@ -11,7 +11,7 @@ from tests.rolling_upgrade.cluster import NODES, TIMEOUT_S
 from tests.rolling_upgrade.orders_client import is_approved
 from tests.rolling_upgrade.workloads import Workload
 from tests.storage.postgresql.conftest import running_server
-from tests.waiting import Wait, until
+from tests.support.waiting import Wait, until
 
 RELEASES = ("old", "new")
 ANY_NODE = len(NODES)

@@ -7,7 +7,7 @@ from ropewalk.coordination.jobs.shard_marks import shard_of
 from tests.rolling_upgrade import parcels
 from tests.rolling_upgrade.cluster import NODES
 from tests.rolling_upgrade.workloads import Workload
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 class Parcels(Workload):

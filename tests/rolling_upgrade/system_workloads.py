@@ -12,7 +12,7 @@ from ropewalk.systems.payments.iso20022.reader import read
 from ropewalk.systems.payments.iso20022.writer import write
 from tests.rolling_upgrade.cluster import NODES, TIMEOUT_S
 from tests.rolling_upgrade.workloads import Workload, routings_on
-from tests.waiting import Wait, until
+from tests.support.waiting import Wait, until
 
 PAYMENT = read(samples.credit_transfer()).message
 RECALL = read(samples.recall()).message

@@ -16,7 +16,7 @@ from ropewalk.systems.payments.ach.columns import check_digit
 from tests.rolling_upgrade import tallies
 from tests.rolling_upgrade.cluster import NODES, TIMEOUT_S
 from tests.soak.nodes import valid_attempts
-from tests.waiting import Wait, until
+from tests.support.waiting import Wait, until
 
 
 class Workload(ABC):

@@ -12,7 +12,7 @@ from ropewalk.http.server import serving
 from ropewalk.runtime.node.node import Node
 from ropewalk.runtime.partition.calls import Bounds
 from ropewalk.runtime.service.operations import Operation
-from tests import patient_httpx as httpx
+from tests.support import patient_httpx as httpx
 
 
 class Add(msgspec.Struct, frozen=True, tag=True):

@@ -16,8 +16,8 @@ from ropewalk.runtime.archive.recovery import plan_recovery
 from ropewalk.runtime.archive.store import ArchiveStore
 from ropewalk.storage.transfer.backup_format import FrameWriter
 from ropewalk.storage.transfer.buckets import open_bucket
-from tests.object_store import object_store
 from tests.soak import model
+from tests.support.object_store import object_store
 
 
 class Archive:

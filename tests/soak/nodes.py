@@ -15,12 +15,12 @@ from prometheus_client.parser import text_string_to_metric_families
 from ropewalk.cli.launch.launcher import node_engine
 from ropewalk.host.ports import claim_ports
 from ropewalk.storage.nats.local_servers import LocalServers, Ports
-from tests import patient_httpx as httpx
 from tests.access.secured import access_folder, bearer
 from tests.cli.running import ROOT
-from tests.preloaded import Forked, fork_server
 from tests.soak.archives import Archive
 from tests.soak.brokers import Brokers
+from tests.support import patient_httpx as httpx
+from tests.support.preloaded import Forked, fork_server
 
 
 class Node:

@@ -8,7 +8,7 @@ import sys
 from ropewalk.cli_toolkit.client import NO_SERVICE, TRY_AGAIN
 from tests.cli.running import ROOT
 from tests.soak import untidy
-from tests.waiting import pause_thread
+from tests.support.waiting import pause_thread
 
 COUPONS = 1_200
 RAISE = "Coupon", "--select", "select id, cents + 1 as cents from Coupon"

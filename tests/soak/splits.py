@@ -6,7 +6,7 @@ import sys
 
 from ropewalk.cli_toolkit.client import NO_SERVICE, TRY_AGAIN
 from tests.cli.running import ROOT
-from tests.waiting import pause_thread
+from tests.support.waiting import pause_thread
 
 PHASES = "copying", "switching", "cleaning", "done"
 

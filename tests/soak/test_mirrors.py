@@ -4,13 +4,13 @@ from contextlib import ExitStack
 from random import Random
 
 from ropewalk.host.ports import claim_ports
-from tests import patient_httpx as httpx
 from tests.app.data_tools.sql.conftest import Target
 from tests.cli.running import ROOT
-from tests.preloaded import Forked
 from tests.soak.mirrors import Mirror
 from tests.storage.postgresql.conftest import database  # noqa: F401
-from tests.waiting import until_sync
+from tests.support import patient_httpx as httpx
+from tests.support.preloaded import Forked
+from tests.support.waiting import until_sync
 
 
 def test_mirrors_show_whole_commands_through_faults_and_then_equal_an_export(tmp_path, database):  # noqa: F811

@@ -21,13 +21,13 @@ from ropewalk.storage.local.identity import resume_all
 from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
-from tests import patient_httpx as httpx
 from tests.cli.archived_app import add, app, numbers
 from tests.cli.running import asked, ropewalk, running
 from tests.events.webhooks.shop import Pay, Shop, apply
 from tests.runtime.replicas.test_replicas import passed
 from tests.runtime.service.test_handles import COUNTERS
-from tests.waiting import until_sync
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until_sync
 
 
 @dataclass

@@ -18,9 +18,9 @@ import pytest
 
 from ropewalk.access.setup import create_access_folders
 from ropewalk.net.security.access_folder import AccessFolder
-from tests import patient_httpx as httpx
 from tests.cli.running import ROOT
-from tests.waiting import until_sync
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until_sync
 
 LIVENESS_S = 8
 

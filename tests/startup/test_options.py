@@ -18,7 +18,7 @@ from ropewalk.startup.nodes import configured_engine
 from ropewalk.startup.options import OPTIONS, resolve_options
 from ropewalk.startup.variables import with_variables
 from tests.startup.shop import shop
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 from tools.reference.configuration import configuration_page
 
 

@@ -11,10 +11,10 @@ import pytest
 from ropewalk import App, open_shared_node
 from ropewalk.storage.local.files import FolderInUse
 from ropewalk.storage.urls import open_engine
-from tests import patient_httpx as httpx
 from tests.cli.running import ROOT
 from tests.runtime.service.test_handles import COUNTERS
 from tests.startup.shop import shop
+from tests.support import patient_httpx as httpx
 
 NUMBERS = count()
 KEYS = [*"abcdefgh"]

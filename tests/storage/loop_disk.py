@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.requirements import require, skip_as_impossible
-from tests.waiting import pause_thread
+from tests.harness.requirements import require, skip_as_impossible
+from tests.support.waiting import pause_thread
 
 _FS_IOC_SHUTDOWN = 0x8004587D
 _NO_LOG_FLUSH = 2

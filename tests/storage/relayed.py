@@ -7,7 +7,7 @@ from ropewalk.core.chain import Position
 from ropewalk.errors import NotAccepted
 from ropewalk.storage.failover.failover_log import FailoverLog
 from ropewalk.storage.ports.engine import Engine, Storage
-from tests.waiting import Wait
+from tests.support.waiting import Wait
 
 
 class RelayedEngine:

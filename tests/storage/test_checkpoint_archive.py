@@ -34,7 +34,7 @@ from tests.runtime.backups.test_backup import back_up, restored
 from tests.storage.journals import BOUNDS, Note, journals, noted
 from tests.storage.nats.conftest import one_server  # noqa: F401
 from tests.storage.postgresql.conftest import database  # noqa: F401
-from tests.waiting import Wait, pause
+from tests.support.waiting import Wait, pause
 
 NUMBERS = count()
 

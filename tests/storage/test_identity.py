@@ -15,7 +15,7 @@ from ropewalk.host.file_origin import FileOrigin
 from ropewalk.startup.nodes import prepare_node
 from ropewalk.startup.options import resolve_options
 from ropewalk.storage.local.identity import DataIdentity, FolderRegister, Hold, ServiceRecord, identify, read_record
-from tests.requirements import require_namespaces, skip_as_impossible
+from tests.harness.requirements import require_namespaces, skip_as_impossible
 from tests.runtime.service.test_handles import COUNTERS, Add
 from tests.storage.nats.conftest import one_server  # noqa: F401
 from tests.storage.postgresql.conftest import database  # noqa: F401

@@ -12,7 +12,7 @@ from ropewalk.host.own_loops import claim_loop, is_own_loop
 from ropewalk.storage.local.inline_appends import SMALL_BYTES_MAX, InlineAppends
 from ropewalk.storage.local.sqlite import SqliteLog
 from tests.storage.conformance.ports import payloads
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 class Disk:

@@ -15,7 +15,7 @@ from tests.storage.conformance.ports import payloads
 from tests.storage.nats.conftest import one_server  # noqa: F401
 from tests.storage.postgresql.conftest import database  # noqa: F401
 from tests.storage.postgresql.test_engine import opened
-from tests.waiting import until
+from tests.support.waiting import until
 
 LONG_OPENING = bytes.fromhex(
     "525752454c415905040000000000000007000000000000000c0000000000000001dee4396969696969696969696969696969696992c401"

@@ -27,7 +27,7 @@ from ropewalk.storage.local.inline_appends import InlineAppends
 from ropewalk.storage.local.sqlite import SqliteEngine
 from tests.storage.journals import BOUNDS, Note, journals, noted
 from tests.storage.loop_disk import LoopDisk, loop_disk
-from tests.waiting import pause
+from tests.support.waiting import pause
 
 REPOSITORY = Path(__file__).parents[2]
 WRITERS = 8

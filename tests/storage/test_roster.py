@@ -15,7 +15,7 @@ from tests.runtime.service.test_handles import COUNTERS, Add
 from tests.storage.nats.conftest import one_server  # noqa: F401
 from tests.storage.postgresql.conftest import database  # noqa: F401
 from tests.storage.test_checkpoint_archive import cluster  # noqa: F401
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def test_every_node_reads_all_entries_until_their_node_is_removed(cluster):  # noqa: F811

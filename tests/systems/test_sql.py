@@ -13,13 +13,13 @@ from ropewalk.host.ports import claim_ports
 from ropewalk.systems.logistics.places.limits import VISITS_KEPT
 from ropewalk.systems.logistics.places.visits import Visit, changed, ended_visits
 from ropewalk.systems.payments.ach import samples
-from tests import patient_httpx as httpx
 from tests.app.data_tools.sql.conftest import database, file, target  # noqa: F401
 from tests.app.data_tools.test_export import run
 from tests.cli.running import running
-from tests.preloaded import Forked
+from tests.support import patient_httpx as httpx
+from tests.support.preloaded import Forked
+from tests.support.waiting import pause_thread, until_sync
 from tests.systems.commerce.checkout.shops import GOODS, SHOP, lines, paying, shipping
-from tests.waiting import pause_thread, until_sync
 
 # ruff: noqa: F811
 

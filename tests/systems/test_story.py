@@ -30,12 +30,12 @@ from ropewalk.host.tasks import background_tasks
 from ropewalk.systems import story as demo_story
 from ropewalk.systems.story_page.journal import Journal, Step
 from ropewalk.systems.story_page.server import serving_story
-from tests import patient_httpx as httpx
 from tests.console.pictures import check_picture
 from tests.console.test_browser import arrive, check, go_to, press
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until
 from tests.systems.logistics.map.browser import opened
 from tests.systems.payments.cli.test_held_files import heed_signals
-from tests.waiting import until
 
 ROOT = Path(__file__).parents[2]
 PICTURE = ROOT / "docs" / "images" / "story.svg"

@@ -1,6 +1,6 @@
 """The page on `ropewalk check`, from its help and the declarations of its risks.
 
-Checked by: tests/test_promises.py
+Checked by: tests/style/test_promises.py
 """
 
 import inspect

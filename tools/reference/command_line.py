@@ -1,6 +1,6 @@
 """The reference of the command line, from the commands themselves.
 
-Checked by: tests/test_promises.py
+Checked by: tests/style/test_promises.py
 """
 
 import inspect

@@ -1,6 +1,6 @@
 """The reference page on FHIR: what is checked, how records are searched, and which US requirements are met.
 
-Checked by: tests/test_docs.py
+Checked by: tests/manual/test_docs.py
 """
 
 from collections.abc import Iterable

@@ -1,6 +1,6 @@
 """The page on the elements that commerce, logistics and media ignore, from the modules that declare them.
 
-Checked by: tests/test_promises.py
+Checked by: tests/style/test_promises.py
 """
 
 from collections.abc import Iterator

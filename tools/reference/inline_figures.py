@@ -2,7 +2,7 @@
 
     One process completes <!-- checkouts -->250<!-- end --> checkouts a second.
 
-Checked by: tests/test_inline_figures.py
+Checked by: tests/manual/test_inline_figures.py
 """
 
 import json

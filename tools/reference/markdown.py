@@ -1,6 +1,6 @@
 """How the generated reference is written: tables, numbers, sentences.
 
-Checked by: tests/test_docs.py
+Checked by: tests/manual/test_docs.py
 """
 
 import ast

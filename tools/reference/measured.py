@@ -1,6 +1,6 @@
 """The page of measured figures, and the README's table, from the saved results of the benchmarks.
 
-Checked by: tests/test_docs.py
+Checked by: tests/manual/test_docs.py
 """
 
 import re
@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from benchmarks.methods import SUBJECTS, Subject
+from benchmarks.harness.methods import SUBJECTS, Subject
 from tools.reference.markdown import number, table
 from tools.reference.public_api import PACKAGE
 

@@ -9,7 +9,7 @@
 
 A written page gets a function's options between the lines `<!-- options App.job -->` and `<!-- end -->`.
 
-Checked by: tests/test_option_docs.py
+Checked by: tests/manual/test_option_docs.py
 """
 
 import inspect

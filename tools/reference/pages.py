@@ -3,7 +3,7 @@
 Each page has a function that returns its text. The figures, here and in the README, are the saved results of the
 benchmarks. `site_pages` are only in the built site, since they repeat `--help`, `/docs` and modules' docstrings.
 
-Checked by: tests/test_docs.py, test_promises.py
+Checked by: tests/manual/test_docs.py, tests/style/test_promises.py
 """
 
 import ast

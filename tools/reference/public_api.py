@@ -1,6 +1,6 @@
 """The packages and modules that make up the public API, and the names that its reference lists.
 
-Checked by: tests/test_promises.py
+Checked by: tests/style/test_promises.py
 """
 
 import ast

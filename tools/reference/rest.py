@@ -1,6 +1,6 @@
 """The reference of an HTTP API, as Markdown, from its OpenAPI document.
 
-Checked by: tests/test_promises.py
+Checked by: tests/style/test_promises.py
 """
 
 from collections import Counter

@@ -1,6 +1,6 @@
 """The page on the systems' SQL tables, from their declarations and the docstrings of their rows.
 
-Checked by: tests/test_docs.py
+Checked by: tests/manual/test_docs.py
 """
 
 from collections.abc import Iterable

@@ -1,6 +1,6 @@
 """`ropewalk demo`: finds and runs the demonstrations of the installed systems.
 
-Checked by: tests/cli/test_demo.py, tests/test_plugins.py
+Checked by: tests/cli/test_demo.py, tests/package/test_plugins.py
 """
 
 import os

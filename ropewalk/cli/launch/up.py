@@ -1,6 +1,6 @@
 """`ropewalk up SYSTEM`: serves an installed system over HTTP.
 
-Checked by: tests/test_plugins.py
+Checked by: tests/package/test_plugins.py
 """
 
 from collections import ChainMap

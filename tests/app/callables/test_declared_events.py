@@ -1,6 +1,6 @@
 """An app that declares its events publishes only those, and describes them."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, make_dataclass
 from decimal import Decimal
 from typing import Annotated, TypedDict
 
@@ -179,3 +179,31 @@ def test_a_number_that_is_not_finite_is_not_published_as_null(is_declared):
 
     with app.test(), pytest.raises(AppUsageError, match="must be finite"):
         change.call_sync()
+
+
+def test_a_subscriber_reads_a_part_of_declared_events_whose_source_gains_fields_and_kinds():
+    placed, seen = make_dataclass("Placed", [("cents", int), ("weight", float), ("tip", int, 0)]), []
+
+    def release(event_class, *kinds):
+        event = (app := App("sales")).event("placed", event_class)
+        for kind in kinds:
+            app.event(kind)
+
+        @app.command
+        def place() -> None:
+            event.publish("ada", event_class(5, 0.1 + 0.2))
+
+        return app, place
+
+    old, new = release(placed), release(make_dataclass("Placed", [("coupon", str, "")], bases=(placed,)), "paid")
+    bill = make_dataclass("Bill", [("cents", int), ("tip", int, 0), ("never_sent", str, "")])
+
+    @(billing := App("billing")).subscribe("sales", "placed")
+    def charge(customer: str, data: bill) -> None:
+        seen.append(data)
+
+    with old[0].test(together=[billing]) as test:
+        old[1].call_sync()
+        test.restart(new[0])
+        new[1].call_sync()
+    assert seen == [bill(5)] * 2

@@ -16,8 +16,8 @@ from ropewalk import App, Flow, Refuse
 from ropewalk.app import AppUsageError
 from ropewalk.app.database.rows.functions.behaviors import behavior_of
 from ropewalk.http.server import serving
-from tests import patient_httpx as httpx
 from tests.app.reports.conftest import sql_on
+from tests.support import patient_httpx as httpx
 
 OMITTED = sentinel("OMITTED")
 

@@ -13,10 +13,10 @@ from ropewalk import App, Flow, Refuse
 from ropewalk.app import Encoded
 from ropewalk.app.database.evolution.stamps import Declared
 from ropewalk.storage.local.memory import MemoryEngine
-from tests import patient_httpx as httpx
 from tests.app.database.evolution.test_type_stamps import FEE, RENAMED_FEE, STATE, SWAPPED, answering
 from tests.app.state_machine.deploys.test_deploys import times_100
-from tests.waiting import until
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.usefixtures("table_options")
 

@@ -19,10 +19,10 @@ from ropewalk.cli.main import main
 from ropewalk.core.lsm.ordered_store import OrderedStore
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import Rejected
-from tests import patient_httpx as httpx
 from tests.app import shop
 from tests.app.bank import row_type
 from tests.cli.running import running
+from tests.support import patient_httpx as httpx
 
 CUSTOMERS = [
     shop.Customer(id="007", name="=1+1", balance="-12.50", born="2026-01-31", tags=["a", "b"]),

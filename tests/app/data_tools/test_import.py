@@ -14,10 +14,10 @@ from ropewalk.app.node.serving.batches import _described
 from ropewalk.cli.main import main
 from ropewalk.errors import Rejected
 from ropewalk.testing.virtual_time import run_virtual
-from tests import patient_httpx as httpx
 from tests.app.callables.jobs.test_jobs import served
 from tests.app.shop import APP, shop
 from tests.cli.running import running
+from tests.support import patient_httpx as httpx
 
 
 def rows(text, *, renamed=None, ignored=(), warn=lambda _: None, **notation):

@@ -13,9 +13,9 @@ from ropewalk.app.data_tools.imports.spool import open_spool
 from ropewalk.app.state_machine.execution.import_messages import EarlierRun, ImportRecord, ImportReply
 from ropewalk.core.codec import checksum
 from ropewalk.errors import Rejected
-from tests import patient_httpx as httpx
 from tests.app.state_machine.repairs.store import DUE, Invoice
 from tests.app.state_machine.repairs.test_command import served  # noqa: F401
+from tests.support import patient_httpx as httpx
 
 FLAGS = {"": Intent.UNKNOWN, "name": Intent.NAMED, "resume": Intent.RESUME, "again": Intent.AGAIN}
 

@@ -11,9 +11,9 @@ from ropewalk.app.data_tools.exports.copies import open_database_copy
 from ropewalk.app.data_tools.exports.export import tables_of
 from ropewalk.cli.main import main
 from tests.hosting.bank import MISTAKES, Release, build
-from tests.splitting import split
 from tests.storage.postgresql.conftest import database  # noqa: F401
-from tests.waiting import until
+from tests.support.splitting import split
+from tests.support.waiting import until
 
 MIGRATED, _, _ = build(Release(1, is_migrated=True))
 FORGOTTEN, _, _ = build(Release(mistake=MISTAKES[0]))

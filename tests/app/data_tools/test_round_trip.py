@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from tests import patient_httpx as httpx
 from tests.app.archive import ROWS, Comment, Copied, Entry, Open, Packed, Plain, Priced, Route, described
 from tests.app.data_tools.test_export import run
 from tests.cli.running import running
+from tests.support import patient_httpx as httpx
 
 
 @pytest.fixture(scope="module")

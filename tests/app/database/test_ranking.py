@@ -35,12 +35,12 @@ from ropewalk.runtime.node.node import open_nodes
 from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
-from tests import patient_httpx as httpx
 from tests.app.database.transactions.test_values import shop
 from tests.app.state_machine.spanning_commands.test_queries import LAYOUTS, running
 from tests.runtime.replicas.test_replicas import passed
-from tests.splitting import split
-from tests.waiting import until
+from tests.support import patient_httpx as httpx
+from tests.support.splitting import split
+from tests.support.waiting import until
 
 TENANTS, SIZE = ["a", "ab", "b", "c"], 6
 WORDS = ["the", "refund", "refunded", "return", "parcel", "late", "zebra"]

@@ -14,7 +14,7 @@ import msgspec
 import pytest
 import snowballstemmer
 
-from benchmarks.commits import CHECKOUT, LAST_RELEASE
+from benchmarks.harness.commits import CHECKOUT, LAST_RELEASE
 from ropewalk import App, Refuse
 from ropewalk.app.database.rows.indexes import stems
 from ropewalk.app.database.transactions.transaction import CURRENT
@@ -22,7 +22,7 @@ from ropewalk.app.errors import AppUsageError
 from ropewalk.testing.virtual_time import run_virtual
 from tests.app.database.transactions.test_values import shop
 from tests.app.state_machine.spanning_commands.test_queries import LAYOUTS, running
-from tests.requirements import require_release
+from tests.harness.requirements import require_release
 
 STEMS = {
     **dict.fromkeys(["damage", "damaged", "damages"], "damag"),

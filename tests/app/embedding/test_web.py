@@ -14,7 +14,7 @@ from ropewalk.app import App, AppUsageError, Page
 from ropewalk.app.node.serving.schemas import FIELD_NAMES
 from ropewalk.storage.ports.read_levels import AtLeast
 from tests.app.bank import KINDS, bank
-from tests.local_key import AS_OPERATOR
+from tests.support.local_key import AS_OPERATOR
 
 with warnings.catch_warnings():
     warnings.filterwarnings("ignore", "Using `httpx`")

@@ -6,8 +6,8 @@ import subprocess
 import sys
 from contextlib import ExitStack
 
-from tests import patient_httpx as httpx
 from tests.cli.running import ROOT
+from tests.support import patient_httpx as httpx
 
 WORKER = """
 import socket, sys, uvicorn

@@ -21,7 +21,7 @@ from ropewalk.runtime.node.shared_node import open_shared_node
 from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.storage.ports.read_levels import AtLeast, Stale
 from ropewalk.testing.virtual_time import run_virtual
-from tests.spans import collected
+from tests.support.spans import collected
 
 app = App("club")
 LANGUAGE = ContextVar("language", default="")

@@ -20,7 +20,7 @@ from ropewalk.http.server import serving
 from ropewalk.storage.local.memory import MemoryEngine
 from tests.app.node.live.test_live_http import in_uvicorn
 from tests.app.reports.conftest import sql_on
-from tests.waiting import until
+from tests.support.waiting import until
 
 ENDLESS = "SELECT count(*) FROM range(10000000000000) t(n), Note WHERE hash(n) = 9"
 

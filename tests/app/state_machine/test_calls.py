@@ -12,7 +12,7 @@ from ropewalk.errors import Failed, Rejected, RopewalkError
 from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual
 from tests.app.bank import KINDS, bank
-from tests.waiting import Wait
+from tests.support.waiting import Wait
 
 
 @pytest.mark.parametrize("kind", KINDS)

@@ -27,7 +27,7 @@ from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.app.state_machine.spanning_commands.test_queries import LAYOUTS, running
 from tests.app.state_machine.spanning_commands.test_rerouting import split
 from tests.runtime.replicas.test_replicas import passed
-from tests.waiting import until
+from tests.support.waiting import until
 
 ROWS = 1_000
 

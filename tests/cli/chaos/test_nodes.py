@@ -19,10 +19,10 @@ from ropewalk.cli.proving.chaos.sites import PROVED
 from ropewalk.cli.proving.chaos.systems import on_nodes
 from ropewalk.errors import NotAccepted
 from ropewalk.testing.virtual_time import run_virtual
-from tests import patient_httpx as httpx
 from tests.cli.running import ROOT
-from tests.requirements import require_namespaces
+from tests.harness.requirements import require_namespaces
 from tests.runtime.service.test_handles import Add
+from tests.support import patient_httpx as httpx
 
 
 def prove(service: str, *options: str) -> subprocess.CompletedProcess[str]:

@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from tests.cli.running import ROOT
-from tests.requirements import require_namespaces
+from tests.harness.requirements import require_namespaces
 
 APART_MS = [30, 60, 80]
 

@@ -11,9 +11,9 @@ import pytest
 from ropewalk.runtime.service.operations import TOKEN
 from ropewalk.testing.cluster.sites import SiteProcesses
 from ropewalk.testing.verdict import Violation
-from tests import patient_httpx as httpx
 from tests.cli.answering import BEHIND_A_PROXY
 from tests.cli.running import ROOT
+from tests.support import patient_httpx as httpx
 
 
 @pytest.mark.parametrize(("service", "count"), [("sites", "5"), ("clinical", "3")])

@@ -27,10 +27,10 @@ from ropewalk.coordination.jobs.service import RUNS_JOBS
 from ropewalk.http import serving
 from ropewalk.runtime.service.extensions import extend
 from ropewalk.storage.local.shared_memory import SharedMemory
-from tests import patient_httpx as httpx
 from tests.runtime.served import Add, counters
-from tests.spans import collected
-from tests.waiting import Wait
+from tests.support import patient_httpx as httpx
+from tests.support.spans import collected
+from tests.support.waiting import Wait
 
 ODD_ID = "../a b/%2F?#&\n<é>"
 

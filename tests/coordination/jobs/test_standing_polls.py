@@ -26,7 +26,7 @@ from tests.coordination.jobs.test_machine import Queue, S
 from tests.coordination.jobs.test_worker import kind, node_with, run
 from tests.runtime.replicas.test_replicas import passed
 from tests.runtime.served import counters
-from tests.waiting import until
+from tests.support.waiting import until
 
 POLL = Poll("ada", ["mail"], 10, 15_000, number=1)
 

@@ -18,7 +18,7 @@ from ropewalk.runtime.service.extensions import extend
 from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import VirtualLoop, run_virtual, virtual_loop
 from tests.runtime.served import counters
-from tests.waiting import pause, until
+from tests.support.waiting import pause, until
 
 
 def kind(handler, *, timeout_s: float | None = None, **rules: int) -> JobKind:

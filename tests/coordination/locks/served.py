@@ -11,7 +11,7 @@ from ropewalk.coordination.locks.service import coordination_of
 from ropewalk.http.server import serving
 from ropewalk.runtime.node.node import Node
 from ropewalk.testing.virtual_time import VirtualLoop, run_virtual
-from tests import patient_httpx as httpx
+from tests.support import patient_httpx as httpx
 
 T = TypeVar("T")
 

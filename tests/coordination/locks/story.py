@@ -33,7 +33,7 @@ from ropewalk.coordination.locks.messages import (
     Waiting,
 )
 from tests.coordination.locks.room import Room
-from tests.stories import asked_in
+from tests.support.stories import asked_in
 
 TTL_MS = 1_000
 BASE = NUMBERS_PER_RECORD

@@ -11,8 +11,8 @@ import pytest
 from click.testing import CliRunner
 
 from ropewalk.cli.main import main
-from tests import patient_httpx as httpx
 from tests.cli.running import ROOT, Running, asked, ropewalk, running
+from tests.support import patient_httpx as httpx
 
 PRINT_TOKEN = (sys.executable, "-c", "import os; print(os.environ['ROPEWALK_TOKEN'])")
 

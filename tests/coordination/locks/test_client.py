@@ -19,7 +19,7 @@ from ropewalk.http.endpoints import CallOptions, Endpoint
 from ropewalk.http.problems import Problem
 from ropewalk.runtime.node.node import Node
 from tests.coordination.locks.served import both_ways, in_virtual_time, over_http
-from tests.waiting import Wait
+from tests.support.waiting import Wait
 
 A = TypeVar("A")
 B = TypeVar("B", bound=msgspec.Struct)

@@ -13,8 +13,8 @@ from ropewalk.coordination.locks.client import Coordination, SessionLost, connec
 from ropewalk.coordination.locks.service import coordination as service
 from ropewalk.errors import NotAccepted
 from ropewalk.http.server import serving
-from tests.relay import Relay, relaying
-from tests.waiting import Wait
+from tests.support.relay import Relay, relaying
+from tests.support.waiting import Wait
 
 
 @asynccontextmanager

@@ -11,9 +11,9 @@ from ropewalk.coordination.locks.routes import OFFERS
 from ropewalk.coordination.locks.service import coordination
 from ropewalk.http.application import document_of
 from ropewalk.http.server import serving
-from tests import patient_httpx as httpx
 from tests.coordination.locks.served import over_http
-from tests.waiting import Wait
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import Wait
 
 
 async def posted(http: httpx.AsyncClient, path: str, **body: object) -> dict[str, Any]:

@@ -21,7 +21,7 @@ from ropewalk.http.server import serving
 from ropewalk.storage.indexes import event_history
 from ropewalk.testing.virtual_time import VirtualLoop, run_virtual
 from tests.coordination.locks.served import both_ways
-from tests.waiting import until
+from tests.support.waiting import until
 
 A = TypeVar("A")
 B = TypeVar("B")

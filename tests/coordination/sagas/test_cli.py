@@ -6,9 +6,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests import patient_httpx as httpx
 from tests.cli.running import ropewalk, running
-from tests.waiting import until_sync
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until_sync
 
 TRIP = {"id": "t1", "flight": "F1", "hotel": ""}
 

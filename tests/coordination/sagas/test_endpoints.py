@@ -16,7 +16,7 @@ from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import VirtualLoop, run_virtual
 from ropewalk.testing.workloads.travel_services import Stock, Trip, travel
 from tests.coordination.sagas.test_tasks import passed
-from tests.waiting import Wait
+from tests.support.waiting import Wait
 
 _KINDS = (["charge"], ["refund"], ["charge", "refund"])
 

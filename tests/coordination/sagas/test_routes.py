@@ -19,8 +19,8 @@ from ropewalk.http.server import serving
 from ropewalk.runtime.node.node import Node, open_node
 from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.workloads.travel_services import Stock, travel
-from tests import patient_httpx as httpx
 from tests.runtime.served import problem
+from tests.support import patient_httpx as httpx
 
 Story = Callable[[httpx.AsyncClient, Node], Awaitable[None]]
 TRIP = {"id": "t1", "saga": "trip", "input": {"id": "t1", "flight": "F1", "hotel": "H1"}}

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from tests.coordination.sagas.story import Story
-from tests.stories import check_story, stories_beside
+from tests.support.stories import check_story, stories_beside
 
 STORIES = stories_beside(__file__)
 

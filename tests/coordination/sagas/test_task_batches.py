@@ -24,7 +24,7 @@ from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.workloads.travel_services import PAID, travel
 from tests.access.secured import secured
 from tests.coordination.sagas.test_tasks import begin, charged, in_virtual_time, travelling
-from tests.waiting import Wait
+from tests.support.waiting import Wait
 
 IDS = [f"t{number}" for number in range(24)]
 

@@ -29,8 +29,8 @@ from ropewalk.storage.local.sqlite import SqliteEngine
 from ropewalk.storage.ports.engine import Engine
 from ropewalk.testing.virtual_time import VirtualLoop, run_virtual
 from ropewalk.testing.workloads.travel_services import Stock, Trip, travel
-from tests import patient_httpx as httpx
-from tests.waiting import Wait
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import Wait
 
 
 async def begin(node: Node, *ids: str) -> None:

@@ -25,7 +25,7 @@ from ropewalk.runtime.partition import checkpoints
 from ropewalk.storage.local.shared_memory import SharedMemory, SharedMemoryLog
 from ropewalk.testing.virtual_time import run_virtual
 from tests.coordination.sagas.test_tasks import passed
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 class Want(msgspec.Struct, frozen=True, tag=True):

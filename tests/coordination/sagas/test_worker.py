@@ -25,8 +25,8 @@ from ropewalk.testing.virtual_time import VirtualLoop, run_virtual
 from ropewalk.testing.workloads.travel_services import travel
 from tests.cli.running import ROOT
 from tests.coordination.sagas.test_tasks import begin, charged, in_virtual_time, passed, travelling
-from tests.relay import relaying
-from tests.waiting import until
+from tests.support.relay import relaying
+from tests.support.waiting import until
 
 
 def test_a_worker_whose_connection_falls_silent_takes_what_comes_next(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -8,7 +8,7 @@ from typing import Any
 from ropewalk.coordination.transactions.client import transact, transactions
 from ropewalk.runtime.node.node import Node
 from ropewalk.testing.workloads.transactions import Account, Deposit, Move, bank
-from tests.killed import Story, die_at_each_record
+from tests.support.killed import Story, die_at_each_record
 
 SERVICE = bank(3, coordinators=2)
 MOVES = (Move("m1", "ada", "ben", 30), Move("m2", "ben", "cleo", 500), Move("m3", "ada", "cleo", 20))

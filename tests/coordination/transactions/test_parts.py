@@ -15,7 +15,7 @@ from ropewalk.errors import Rejected
 from ropewalk.http.companions import CallOptions
 from ropewalk.runtime.node.node import Node
 from ropewalk.testing.workloads.transactions import Abort, Account, Commit, Deposit, Hold, Move, apply, parts
-from tests.waiting import until
+from tests.support.waiting import until
 
 Apply = Callable[[Mapping[str, Account], Entry], Applied[Account]]
 

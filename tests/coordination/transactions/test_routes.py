@@ -13,8 +13,8 @@ from ropewalk.http.server import serving
 from ropewalk.runtime.node.node import open_node
 from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.workloads.transactions import Deposit, bank
-from tests import patient_httpx as httpx
 from tests.runtime.served import problem
+from tests.support import patient_httpx as httpx
 
 MOVE = {"id": "m1", "source": "ada", "target": "bob", "amount": 4}
 

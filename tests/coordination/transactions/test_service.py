@@ -38,8 +38,8 @@ from ropewalk.testing.workloads.transactions import (
     bank,
     parts,
 )
-from tests import patient_httpx as httpx
-from tests.waiting import Wait
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import Wait
 
 ADA, BOB = "ada", "bob"
 

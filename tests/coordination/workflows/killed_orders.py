@@ -19,8 +19,8 @@ from ropewalk.errors import Rejected
 from ropewalk.host.system import now_ns
 from ropewalk.runtime.node.node import Node
 from tests.coordination.workflows.moments import DAY_S, SHOP
-from tests.killed import Story, die_at_each_record
-from tests.waiting import Wait
+from tests.support.killed import Story, die_at_each_record
+from tests.support.waiting import Wait
 
 SKIPPED_S = [0]
 

@@ -23,7 +23,7 @@ from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.storage.ports.engine import Storage
 from ropewalk.storage.ports.log import Log, LogRecord
 from ropewalk.testing.virtual_time import VirtualLoop, run_virtual
-from tests.waiting import Wait
+from tests.support.waiting import Wait
 
 DAY_S = 86_400
 

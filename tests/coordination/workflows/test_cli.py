@@ -11,9 +11,9 @@ from ropewalk.cli.main import main
 from ropewalk.cli_toolkit.client import CommandClient
 from ropewalk.coordination.workflows.limits import EARLY_MAX
 from ropewalk.coordination.workflows.messages import stored_id
-from tests import patient_httpx as httpx
 from tests.cli.running import running
-from tests.waiting import until_sync
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until_sync
 
 
 @pytest.fixture(scope="module")

@@ -23,9 +23,9 @@ from ropewalk.runtime.service.extensions import extend
 from ropewalk.runtime.service.service import Service
 from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
-from tests import patient_httpx as httpx
 from tests.coordination.workflows.moments import SHOP, noted, passed, shop
-from tests.spans import collected
+from tests.support import patient_httpx as httpx
+from tests.support.spans import collected
 
 
 @asynccontextmanager

@@ -31,7 +31,7 @@ from tests.app.callables.jobs.test_queue_splits import split
 from tests.coordination.jobs.test_machine import Queue
 from tests.coordination.workflows.test_dispatch import Runs, S
 from tests.runtime.replicas.test_replicas import passed
-from tests.waiting import until
+from tests.support.waiting import until
 
 ADA = Holder("/0", "ada", 1)
 CALLER = ContextVar("caller", default="")

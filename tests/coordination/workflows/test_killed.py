@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from tests.killed import check_each_record_was_met, runs_of
+from tests.support.killed import check_each_record_was_met, runs_of
 
 
 def test_whenever_the_process_is_killed_the_order_is_undone_whole(tmp_path: Path) -> None:

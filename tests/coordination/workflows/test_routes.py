@@ -13,9 +13,9 @@ from ropewalk.http.application import document_of
 from ropewalk.http.clients.client import connect
 from ropewalk.http.server import serving
 from ropewalk.storage.local.memory import MemoryEngine
-from tests import patient_httpx as httpx
 from tests.coordination.workflows.moments import SHOP
 from tests.runtime.served import problem
+from tests.support import patient_httpx as httpx
 
 
 class Order(msgspec.Struct, frozen=True):

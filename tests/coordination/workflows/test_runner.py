@@ -23,7 +23,7 @@ from ropewalk.storage.local.sqlite import SqliteEngine
 from ropewalk.testing.virtual_time import run_virtual
 from tests.coordination.workflows.moments import SHOP, Outside, noted, passed, shop
 from tests.runtime.replicas.test_replicas import two_nodes
-from tests.waiting import Wait
+from tests.support.waiting import Wait
 
 OUTSIDE = Outside()
 

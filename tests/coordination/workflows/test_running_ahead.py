@@ -17,7 +17,7 @@ from ropewalk.testing.virtual_time import run_virtual
 from tests.coordination.workflows.test_direct_runs import journal, opened
 from tests.coordination.workflows.test_dispatch import STORED
 from tests.runtime.replicas.test_replicas import passed
-from tests.waiting import until
+from tests.support.waiting import until
 
 RUN = "add:k"
 SIGNAL, OTHER_SIGNAL = m.Answer(RUN, "stop", "stopped"), m.Answer(RUN, "other", 1)

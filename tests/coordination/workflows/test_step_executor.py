@@ -9,7 +9,7 @@ from ropewalk.coordination.workflows.step_executor import StepExecutor
 from ropewalk.host.tasks import open_tasks
 from ropewalk.testing.virtual_time import run_virtual
 from tests.coordination.workflows.moments import passed
-from tests.waiting import until
+from tests.support.waiting import until
 
 NAME: ContextVar[str] = ContextVar("name", default="nobody")
 

@@ -4,7 +4,7 @@ from dataclasses import dataclass, field
 
 from ropewalk import App
 from ropewalk.events.kafka import with_kafka
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 @dataclass

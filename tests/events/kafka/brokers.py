@@ -19,7 +19,7 @@ from confluent_kafka import (
 from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic
 
 from ropewalk.events.kafka import KafkaTopic
-from tests.waiting import Wait, until_sync
+from tests.support.waiting import Wait, until_sync
 
 REAL_SERVERS = os.environ.get("KAFKA_SERVERS", "")
 PATIENCE_S = 60

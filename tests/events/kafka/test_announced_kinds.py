@@ -9,7 +9,7 @@ from ropewalk import App
 from ropewalk.app.callables.calls.topic_handlers import AnnouncedKind, form_of
 from ropewalk.events.kafka import KafkaTopic
 from ropewalk.storage.local.shared_memory import SharedMemory
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def release(name, topic, seen, **handlers):

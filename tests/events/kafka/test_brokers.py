@@ -8,7 +8,7 @@ import pytest
 
 from tests.events.kafka.apps import expect, numbered, problem_of, reader_of
 from tests.events.kafka.brokers import MockCluster
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 @pytest.fixture

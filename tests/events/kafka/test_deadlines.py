@@ -8,7 +8,7 @@ from ropewalk.events.kafka.consumer import TopicConsumer
 from ropewalk.events.kafka.source import TopicSubscription
 from ropewalk.storage.local.memory import MemoryEngine
 from tests.app.callables.workflows.test_deadlines import overdue, started
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def test_a_message_that_came_in_time_answers_its_wait_after_an_outage(kafka, monkeypatch):

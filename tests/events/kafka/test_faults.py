@@ -4,11 +4,11 @@ from contextlib import ExitStack, suppress
 
 import pytest
 
-from tests import patient_httpx as httpx
 from tests.cli.running import running
 from tests.events.kafka.test_sink import numbers_in
 from tests.storage.nats.conftest import one_server  # noqa: F401 - a fixture
-from tests.waiting import until_sync
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until_sync
 
 KEYS = [f"key-{number}" for number in range(100)]
 ROUNDS, NUMBERS_A_ROUND = 5, 20

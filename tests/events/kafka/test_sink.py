@@ -22,11 +22,11 @@ from ropewalk.http.server import serving
 from ropewalk.runtime.calls.event_readers import cursor_of, list_readers
 from ropewalk.runtime.service.event_feeds import read_ends
 from ropewalk.storage.local.memory import MemoryEngine
-from tests import patient_httpx as httpx
 from tests.cli.running import ropewalk, running
 from tests.events.kafka.apps import call, expect, problem_of, reader_of, writer_to
-from tests.splitting import split
-from tests.waiting import until, until_sync
+from tests.support import patient_httpx as httpx
+from tests.support.splitting import split
+from tests.support.waiting import until, until_sync
 
 
 def numbers_in(kafka, topic):

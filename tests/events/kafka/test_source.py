@@ -9,14 +9,14 @@ from ropewalk import App, Flow
 from ropewalk.coordination.workflows.limits import SIGNALS_MAX
 from ropewalk.events.kafka import KafkaTopic
 from ropewalk.observability.metrics import REGISTRY
-from tests import patient_httpx as httpx
 from tests.app.teams import placed_with
 from tests.cli.running import asked, ropewalk, running
 from tests.events.kafka.apps import expect, numbered, problem_of, reader_of
 from tests.events.kafka.brokers import REAL_SERVERS
-from tests.requirements import skip_as_impossible
-from tests.splitting import split
-from tests.waiting import until, until_sync
+from tests.harness.requirements import skip_as_impossible
+from tests.support import patient_httpx as httpx
+from tests.support.splitting import split
+from tests.support.waiting import until, until_sync
 
 
 @pytest.fixture

@@ -12,7 +12,7 @@ from ropewalk.events.kafka import KafkaTopic, with_kafka
 from ropewalk.events.kafka.admin import open_admin
 from ropewalk.observability.metrics import REGISTRY
 from tests.events.kafka.apps import reader_of
-from tests.waiting import until
+from tests.support.waiting import until
 
 SECRET = "hunter2"
 

@@ -11,9 +11,9 @@ from typing import ClassVar
 import pytest
 
 from ropewalk.events.webhooks.signatures import verify
-from tests import patient_httpx as httpx
 from tests.cli.running import Running, asked, ropewalk, running
-from tests.waiting import until_sync
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until_sync
 
 
 class Receiver(BaseHTTPRequestHandler):

@@ -27,8 +27,8 @@ from ropewalk.runtime.service.retained_data import INVENTORY
 from ropewalk.runtime.service.service import Service
 from tests.events.webhooks.receiver import CLOSED, TAKEN, Receiver, answer, receiving
 from tests.events.webhooks.shop import SECRET, Clock, Pay, Shop, numbered, orders, shop
-from tests.spans import collected
-from tests.waiting import Wait, until
+from tests.support.spans import collected
+from tests.support.waiting import Wait, until
 
 Story = Callable[[Shop, Receiver], Awaitable[None]]
 

@@ -11,8 +11,8 @@ from time import monotonic
 
 import pytest
 
-from tests import patient_httpx as httpx
 from tests.cli.running import Running, load_until_killed, running
+from tests.support import patient_httpx as httpx
 
 KILLS = 8
 CALLERS = 4

@@ -11,7 +11,7 @@ from ropewalk.events.webhooks.messages import ChangeEndpoint
 from ropewalk.storage.local.sqlite import SqliteEngine
 from tests.events.webhooks.receiver import TAKEN, Receiver, answer, receiving
 from tests.events.webhooks.shop import Clock, Shop, orders, shop
-from tests.waiting import Wait
+from tests.support.waiting import Wait
 
 HOUR_S = 3_600
 

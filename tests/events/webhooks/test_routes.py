@@ -15,11 +15,11 @@ from ropewalk.http.server import serving
 from ropewalk.net.security.local_key import LOCAL_KEY_HEADER, own_key
 from ropewalk.runtime.node.node import open_node
 from ropewalk.storage.local.memory import MemoryEngine
-from tests import patient_httpx as httpx
 from tests.events.webhooks.machine import attempt, failed
 from tests.events.webhooks.receiver import TAKEN, Receiver, answer, receiving
 from tests.events.webhooks.shop import Shop, numbered, orders, shop
 from tests.runtime.served import problem
+from tests.support import patient_httpx as httpx
 
 Story = Callable[[httpx.AsyncClient, Shop, Receiver], Awaitable[None]]
 

@@ -12,7 +12,7 @@ from ropewalk.storage.ports.engine import Storage
 from tests.events.webhooks.receiver import TAKEN, Receiver, answer, receiving
 from tests.events.webhooks.shop import Clock, numbered, shop
 from tests.runtime.gated import GatedLog
-from tests.waiting import Wait
+from tests.support.waiting import Wait
 
 
 def test_after_a_stop_it_goes_on_where_it_was_and_repeats_nothing() -> None:

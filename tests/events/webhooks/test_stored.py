@@ -7,7 +7,7 @@ from ropewalk.events.webhooks.machine import message_key
 from ropewalk.events.webhooks.messages import Message
 from ropewalk.events.webhooks.service import endpoint_service
 from ropewalk.storage.local.memory import MemorySegmentStore
-from tests.stored import replay
+from tests.support.stored import replay
 
 
 def test_a_body_that_was_stored_in_parts_is_whole() -> None:

@@ -16,7 +16,7 @@ from ropewalk.errors import Rejected
 from ropewalk.net.gossip.messages import Datagram, Member, write
 from ropewalk.net.gossip.udp import Members, gossiping, seal
 from ropewalk.observability.metrics import REGISTRY
-from tests.waiting import Wait
+from tests.support.waiting import Wait
 
 KEY, OTHER = "0123456789abcdef", "fedcba9876543210"
 PERIOD_S = 0.05

@@ -11,7 +11,7 @@ import pytest
 from ropewalk.net.http_client.client import RESPONSE_BYTES_MAX, HttpSender
 from ropewalk.net.http_client.sender import Answer
 from tests.events.webhooks.receiver import CLOSED, TAKEN, Receiver, answer, receiving
-from tests.relay import relaying
+from tests.support.relay import relaying
 
 CERTIFICATE = Path(__file__).parent / "localhost.pem"
 HEADERS = {"webhook-id": "event-1"}

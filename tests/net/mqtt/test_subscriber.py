@@ -7,13 +7,13 @@ from pathlib import Path
 import pytest
 import uvloop
 
-from benchmarks.mosquitto import Mosquitto, mosquitto
+from benchmarks.servers.mosquitto import Mosquitto, mosquitto
 from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.host.tasks import background_tasks
 from ropewalk.net.mqtt.packets import Publish
 from ropewalk.net.mqtt.subscriber import PACKET_BYTES_MAX, UNACKNOWLEDGED_MAX, MqttServer
 from tests.net.mqtt.mqtt_server import Device
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 class Kept:

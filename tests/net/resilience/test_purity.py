@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.tidy_rules import IMPURE_IMPORT, does_io
+from tests.style.tidy_rules import IMPURE_IMPORT, does_io
 
 FOLDER = Path(__file__).parents[3] / "ropewalk" / "net"
 MACHINES = (

@@ -14,7 +14,7 @@ from ropewalk.replication.caches.changes import Cached
 from ropewalk.replication.caches.service import with_edges
 from ropewalk.runtime.service.extensions import SERVERS
 from ropewalk.storage.ports.engine import Engine
-from tests import patient_httpx as httpx
+from tests.support import patient_httpx as httpx
 
 
 class Book(msgspec.Struct, frozen=True, tag=True):

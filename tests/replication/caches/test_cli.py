@@ -6,10 +6,10 @@ import signal
 import threading
 from pathlib import Path
 
-from tests import patient_httpx as httpx
 from tests.cli.running import Running, ropewalk, running
 from tests.cli.test_nodes import three_nodes
-from tests.waiting import Wait, until_sync
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import Wait, until_sync
 
 BOOKS = "tests.replication.caches.served:service"
 

@@ -17,10 +17,10 @@ from ropewalk.runtime.service.handles import ServiceHandle
 from ropewalk.runtime.service.operations import Operation
 from ropewalk.storage.caches.urls import open_cache
 from ropewalk.storage.local.memory import MemoryEngine
-from tests import patient_httpx as httpx
 from tests.replication.caches.books import CACHED, Shop, books, open_shop
 from tests.storage.caches.cache_servers import Server, cache_server
-from tests.waiting import Wait, until
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import Wait, until
 
 
 @asynccontextmanager

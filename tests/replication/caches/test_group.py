@@ -19,7 +19,7 @@ from ropewalk.testing.gossip.group import Group as Simulated
 from ropewalk.testing.gossip.statistics import acquainted
 from ropewalk.testing.virtual_time import run_virtual
 from tests.replication.caches.books import books
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def free_url() -> str:

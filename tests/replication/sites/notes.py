@@ -12,7 +12,7 @@ from ropewalk.http.server import serving
 from ropewalk.replication.sites.service import at_site, with_sites
 from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.storage.ports.engine import Engine
-from tests import patient_httpx as httpx
+from tests.support import patient_httpx as httpx
 
 
 class Put(msgspec.Struct, frozen=True, tag=True):

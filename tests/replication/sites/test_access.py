@@ -9,7 +9,7 @@ from ropewalk.net.security.certificates import create_certificates
 from ropewalk.replication.sites.service import at_site
 from ropewalk.systems.clinical.service import clinical_with
 from tests.access.secured import access_folder, problem, secured
-from tests.waiting import Wait
+from tests.support.waiting import Wait
 
 pytestmark = pytest.mark.anyio
 

@@ -10,8 +10,8 @@ from ropewalk.replication.sites.authentication import PROOF, is_proven, new_nonc
 from ropewalk.replication.sites.handlers import ASK
 from ropewalk.replication.sites.protocol import Asked, packed
 from ropewalk.replication.sites.service import open_line
-from tests import patient_httpx as httpx
 from tests.replication.sites.notes import open_site
+from tests.support import patient_httpx as httpx
 
 
 def test_a_proof_is_for_one_body_and_one_path() -> None:

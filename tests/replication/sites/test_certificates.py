@@ -23,9 +23,9 @@ from ropewalk.replication.sites.signatures import proven_seals, with_own_seal
 from ropewalk.storage.indexes import event_history
 from ropewalk.storage.indexes.event_history import EventsKept
 from ropewalk.storage.local.memory import MemoryEngine
-from tests import patient_httpx as httpx
 from tests.replication.sites.notes import KEYED, NOTES, Site, open_site, value_at, written
-from tests.waiting import Wait
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import Wait
 
 
 @pytest.fixture(scope="module")

@@ -12,9 +12,9 @@ from click.testing import CliRunner
 from ropewalk.cli.main import main
 from ropewalk.cli_toolkit.client import NO_SERVICE
 from ropewalk.replication.sites.service import CERTIFICATE_FILE
-from tests import patient_httpx as httpx
 from tests.cli.running import running
 from tests.replication.sites.notes import open_site
+from tests.support import patient_httpx as httpx
 
 SERVICE = "tests.replication.sites.notes:NOTES"
 

@@ -17,7 +17,7 @@ from ropewalk.replication.sites.service import at_site, with_sites
 from ropewalk.storage.local.memory import MemoryEngine
 from tests.events.webhooks.receiver import receiving
 from tests.replication.sites.notes import Put, Site, open_site
-from tests.waiting import Wait
+from tests.support.waiting import Wait
 
 
 def apply(_: Mapping[str, str], entry: Entry[Put]) -> Applied[str]:

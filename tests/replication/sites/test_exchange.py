@@ -26,10 +26,10 @@ from ropewalk.storage.indexes import event_history
 from ropewalk.storage.indexes.event_history import EventsKept
 from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.storage.ports.read_levels import AtLeast
-from tests import patient_httpx as httpx
 from tests.replication.sites.notes import KEYED, NOTES, Put, Site, apply, open_site
 from tests.runtime.served import counters
-from tests.waiting import Wait
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import Wait
 
 
 async def token_of(site: Site, key: str, text: str) -> str:

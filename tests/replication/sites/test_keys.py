@@ -22,9 +22,9 @@ from ropewalk.replication.sites.protocol import Asked, Page, packed
 from ropewalk.replication.sites.service import at_site, open_line
 from ropewalk.replication.sites.signatures import with_own_seal
 from ropewalk.storage.local.memory import MemoryEngine
-from tests import patient_httpx as httpx
 from tests.replication.sites.notes import NOTES, Site, open_site, value_at, written
-from tests.waiting import Wait
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import Wait
 
 KEYS = {name: create_keys(name) for name in ("north", "middle", "south")}
 KNOWN = ",".join(each.public for each in KEYS.values())

@@ -20,7 +20,7 @@ from ropewalk.runtime.node.node import open_node
 from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.storage.ports.read_levels import AtLeast
 from tests.replication.sites.notes import KEYED, open_site
-from tests.waiting import until
+from tests.support.waiting import until
 
 PAGE = Page("west", "west~1", {"west~1": 1}, 1)
 

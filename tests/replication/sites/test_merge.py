@@ -18,7 +18,7 @@ from ropewalk.runtime.node.node import open_node
 from ropewalk.runtime.service.service import Service
 from ropewalk.storage.local.memory import MemoryEngine
 from tests.replication.sites.notes import KEYED, Put, open_site
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 class Crash(Exception):

@@ -18,10 +18,10 @@ from ropewalk.replication.sites.revocation import read_revoked, revoke
 from ropewalk.runtime.service.handles import Answers, ServiceHandle
 from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
-from tests import patient_httpx as httpx
 from tests.replication.blobs.nodes import passed
 from tests.replication.sites.notes import Site, open_site, value_at, written
-from tests.waiting import Wait, until
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import Wait, until
 
 
 @pytest.fixture

@@ -8,9 +8,9 @@ from typing import Any
 from ropewalk import Service, with_sites
 from ropewalk.replication.sites.protocol import Asked, packed
 from ropewalk.storage.local.memory import MemoryEngine
-from tests import patient_httpx as httpx
 from tests.replication.sites.notes import Put, apply, open_site
-from tests.waiting import Wait
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import Wait
 
 
 def test_the_exchange_shows_what_has_arrived_and_what_waits() -> None:

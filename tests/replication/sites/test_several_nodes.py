@@ -14,7 +14,7 @@ from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.storage.ports.log import LogRecord
 from ropewalk.testing.virtual_time import run_virtual
 from tests.replication.sites.notes import NOTES, Put, Site, open_site, value_at, written
-from tests.waiting import Wait
+from tests.support.waiting import Wait
 
 
 async def is_open(site: Site, to: str) -> bool:

@@ -20,7 +20,7 @@ from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
 from tests.coordination.sagas.test_tasks import passed
 from tests.replication.sites.notes import KEYED
-from tests.waiting import Wait, until
+from tests.support.waiting import Wait, until
 
 PART_BYTES = 100
 

@@ -15,9 +15,9 @@ from ropewalk.runtime.archive.archiver import Archiver
 from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.storage.local.sqlite import SqliteEngine, open_folder
 from ropewalk.storage.transfer.buckets import open_bucket
-from tests.object_store import object_store
 from tests.runtime.town import Fill, town
-from tests.waiting import until
+from tests.support.object_store import object_store
+from tests.support.waiting import until
 
 REQUESTS = {
     "all": lambda _: True,

@@ -27,7 +27,7 @@ from ropewalk.storage.ports.read_levels import AtLeast
 from ropewalk.storage.transfer.backup_format import Frame, read_frames
 from ropewalk.testing.workloads.transactions import Account, Deposit, Move, bank
 from tests.runtime.town import Fill, Pay, town
-from tests.waiting import Wait, until
+from tests.support.waiting import Wait, until
 
 PURSES = [f"purse-{number}" for number in range(20)]
 FULL = 1_000

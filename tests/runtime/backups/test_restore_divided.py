@@ -22,7 +22,7 @@ from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.workloads.transactions import Account, Deposit, Move, bank
 from tests.runtime.backups.test_backup import FULL, PURSES, at_rest, back_up, fill, frames_of, paying, run
 from tests.runtime.town import Fill, PayLater, town
-from tests.waiting import Wait, until
+from tests.support.waiting import Wait, until
 
 NAMES = [f"name-{number}" for number in range(12)]
 

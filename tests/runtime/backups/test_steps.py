@@ -17,10 +17,10 @@ from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.storage.transfer.backup_format import Head, Records, StepRequest, positions_of, read_frames
 from ropewalk.testing.virtual_time import run_virtual
-from tests import patient_httpx as httpx
 from tests.runtime.replicas.test_replicas import add, passed
 from tests.runtime.service.test_handles import COUNTERS
 from tests.runtime.town import town
+from tests.support import patient_httpx as httpx
 
 
 def at(position: int, *, events: int = 0, **counts: dict[str, int]) -> Reached:

@@ -25,7 +25,6 @@ from ropewalk.storage.local.shared_memory import MemoryRpcTransport, SharedMemor
 from ropewalk.storage.ports.read_levels import STRONG, AtLeast, Stale
 from ropewalk.storage.transfer.backup_format import read_frames
 from ropewalk.testing.virtual_time import virtual_loop
-from tests import patient_httpx as httpx
 from tests.access.test_purge import FILLER, MARKER, Put, backup_of, notes
 from tests.coordination.rooms import Tell, rooms
 from tests.runtime.clocks.test_guarded_clock import REMINDERS, YEAR_S, Remind, S
@@ -33,7 +32,8 @@ from tests.runtime.cluster.test_placement import KEYS, Nodes, add_to_all, cluste
 from tests.runtime.replicas.test_replicas import passed
 from tests.runtime.service.test_handles import COUNTERS, Add
 from tests.storage.nats.conftest import one_server  # noqa: F401
-from tests.waiting import until
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until
 
 LOGS = ["counters/0", "counters/1", "counters/2"]
 

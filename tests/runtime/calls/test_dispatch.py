@@ -16,7 +16,7 @@ from tests.app.state_machine.spanning_commands.test_faults import A, C, Story, a
 from tests.runtime.calls.test_remote_partition import run_batched
 from tests.runtime.partition.test_leader import seconds_pass
 from tests.runtime.service.test_handles import added
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def submitted(partition, requests, start_task=asyncio.create_task):

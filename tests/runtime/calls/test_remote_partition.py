@@ -30,8 +30,8 @@ from ropewalk.runtime.service.handles import Answers, PartitionHandle
 from ropewalk.storage.local.shared_memory import MemoryRpcTransport, SharedMemory
 from ropewalk.storage.ports.read_levels import STRONG, AtLeast, Stale
 from tests.runtime.service.test_handles import COUNTERS, Add, added
-from tests.spans import collected
-from tests.waiting import Wait, until
+from tests.support.spans import collected
+from tests.support.waiting import Wait, until
 
 
 def run(body: Callable[[PartitionHandle, PartitionHandle], Awaitable[None]]) -> None:

@@ -33,7 +33,7 @@ from tests.runtime.empty_nodes import emptied_engine, empty_node
 from tests.runtime.replicas.test_replicas import passed
 from tests.runtime.service import test_scatter_gather as shop
 from tests.runtime.service.test_handles import COUNTERS, added
-from tests.waiting import Wait
+from tests.support.waiting import Wait
 
 
 async def _last_event(replica, _):

@@ -10,11 +10,11 @@ from msgspec.structs import replace
 
 from ropewalk import open_engine, open_node
 from ropewalk.host.background_loop import BackgroundLoop
-from tests.relay import relaying
 from tests.runtime.service.test_handles import COUNTERS, added
 from tests.storage.nats.conftest import configured
 from tests.storage.postgresql.conftest import database  # noqa: F401
-from tests.waiting import Wait, until
+from tests.support.relay import relaying
+from tests.support.waiting import Wait, until
 
 # With more partitions, the balancer would move some.
 COUNTER_SERVICE = replace(COUNTERS, partitions=1)

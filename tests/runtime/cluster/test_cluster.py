@@ -22,7 +22,7 @@ from ropewalk.storage.local.shared_memory import MemoryRpcTransport, SharedMemor
 from ropewalk.testing.virtual_time import run_virtual
 from tests.runtime.replicas.test_replicas import add, passed
 from tests.runtime.service.test_handles import COUNTERS, Add, apply
-from tests.waiting import Wait, until
+from tests.support.waiting import Wait, until
 
 LOGS = ["counters/0", "counters/1", "counters/2"]
 

@@ -24,11 +24,11 @@ from tests.cli.running import ropewalk
 from tests.runtime.cluster.test_placement import cluster as simulated_cluster
 from tests.runtime.cluster.test_placement import virtual
 from tests.runtime.replicas.test_replicas import passed
-from tests.splitting import begin_split, split, wait_for_split
 from tests.storage.nats.conftest import one_server  # noqa: F401
 from tests.storage.postgresql.conftest import database  # noqa: F401
 from tests.storage.test_checkpoint_archive import cluster  # noqa: F401
-from tests.waiting import until
+from tests.support.splitting import begin_split, split, wait_for_split
+from tests.support.waiting import until
 
 SERVICE = app.service()
 KEYS = [f"page-{number}" for number in range(24)]

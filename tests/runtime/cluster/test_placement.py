@@ -17,7 +17,7 @@ from ropewalk.storage.ports.read_levels import AtLeast, Stale
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.runtime.replicas.test_replicas import passed
 from tests.runtime.service.test_handles import COUNTERS, Add
-from tests.waiting import Wait, until
+from tests.support.waiting import Wait, until
 
 SERVICE = replace(COUNTERS, partitions=12)
 KEYS = [f"key-{n}" for n in range(40)]

@@ -15,7 +15,7 @@ from ropewalk.testing.virtual_time import run_virtual
 from tests.core.test_release_skew import NEXT, TOO_NEW
 from tests.runtime.replicas.test_replicas import add
 from tests.runtime.service.test_handles import COUNTERS
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 class Nodes:

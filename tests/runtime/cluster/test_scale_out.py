@@ -7,9 +7,9 @@ import pytest
 
 from benchmarks.capacity.loads import JOB, ONE_ROW, QUERY, TWO_ROWS, WORKFLOW
 from benchmarks.capacity.rounds import Capacity
-from benchmarks.environment import look_around
+from benchmarks.harness.environment import look_around
+from benchmarks.harness.report import Report, to_json
 from benchmarks.measures import Result
-from benchmarks.report import Report, to_json
 from benchmarks.rows.scale_out import bound, query_cost
 from benchmarks.scale_out import players
 from ropewalk import open_engine, open_node

@@ -21,10 +21,10 @@ from ropewalk.runtime.determinism.determinism_check import DeterminismChecker, D
 from ropewalk.runtime.partition.leader import NotLeading
 from ropewalk.runtime.service.service_loader import origin_of
 from ropewalk.storage.local.memory import MemorySegmentStore
-from tests import patient_httpx as httpx
 from tests.cli.running import running
 from tests.runtime import hall
 from tests.runtime.hall import Come, sound
+from tests.support import patient_httpx as httpx
 
 ROOT = Path(__file__).parents[3]
 PLACE = PartitionId("hall")

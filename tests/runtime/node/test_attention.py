@@ -20,8 +20,8 @@ from ropewalk.runtime.cluster.membership import Member, merge_workers
 from ropewalk.startup.nodes import prepare_node
 from ropewalk.startup.options import resolve_options
 from ropewalk.storage.local.memory import MemoryEngine
-from tests import patient_httpx as httpx
 from tests.runtime.served import counters
+from tests.support import patient_httpx as httpx
 
 
 @pytest.fixture

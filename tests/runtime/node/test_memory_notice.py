@@ -11,7 +11,7 @@ from ropewalk.host.memory_limit import private_bytes
 from ropewalk.runtime.node.memory_notice import memory_notice
 from ropewalk.storage.local.memory import MemoryEngine
 from tests.access.test_purge import Put, notes
-from tests.requirements import skip_as_impossible
+from tests.harness.requirements import skip_as_impossible
 
 
 @pytest.fixture(autouse=True)

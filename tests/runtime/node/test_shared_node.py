@@ -9,7 +9,7 @@ import pytest
 from ropewalk import Applied, Service, open_engine, open_node, open_shared_node
 from ropewalk.errors import Rejected
 from tests.runtime.counter import Add
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def counters(name="counters", factor=1):

@@ -9,11 +9,11 @@ import pytest
 from ropewalk import open_engine, open_node
 from ropewalk.errors import Rejected
 from ropewalk.http.application import Edge
-from tests import patient_httpx as httpx
 from tests.coordination.rooms import Remind, Tell, rooms
 from tests.runtime.calls.test_absent_replicas import with_empty_node
 from tests.runtime.cluster.test_placement import virtual
 from tests.runtime.replicas.test_replicas import passed
+from tests.support import patient_httpx as httpx
 
 
 @virtual

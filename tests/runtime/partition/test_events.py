@@ -17,7 +17,7 @@ from ropewalk.runtime.partition.event_waiters import EventWaiters
 from ropewalk.runtime.service.service import Companion, Service
 from ropewalk.storage.local.memory import MemoryEngine
 from tests.runtime.town import SOURCE, TARGET, Fill, Pay, town
-from tests.waiting import Wait
+from tests.support.waiting import Wait
 
 
 async def turns() -> None:

@@ -22,7 +22,7 @@ from ropewalk.storage.local.shared_memory import CommonLog, SharedMemory
 from ropewalk.storage.local.sqlite import SqliteEngine, open_folder
 from ropewalk.testing.virtual_time import run_virtual
 from tests.runtime.backups.test_backup import back_up, restored
-from tests.waiting import until
+from tests.support.waiting import until
 
 COUNT = 300
 SNAPSHOTS = Bounds(snapshot_log_bytes=1_024)

@@ -27,13 +27,13 @@ from ropewalk.storage.local.files import FileSnapshots
 from ropewalk.storage.local.memory import MemoryEngine, MemoryLog
 from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual
-from tests import patient_httpx as httpx
 from tests.coordination.rooms import Book, Remind, Tell, rooms
 from tests.runtime.counter import Add, Break, counter, request
 from tests.runtime.counter import apply as add
 from tests.runtime.gated import GatedLog
 from tests.runtime.partition.test_leader import IDENTITY, memory, seconds_pass
-from tests.waiting import Wait, until
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import Wait, until
 
 
 class Crash(Exception):

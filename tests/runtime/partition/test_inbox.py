@@ -27,7 +27,7 @@ from ropewalk.storage.ports.engine import Engine
 from ropewalk.storage.ports.read_levels import AtLeast
 from ropewalk.testing.virtual_time import run_virtual
 from tests.runtime.town import SOURCE, TARGET, Bring, Fill, Pay, PayLater, town
-from tests.waiting import Wait, until
+from tests.support.waiting import Wait, until
 
 ENGINES: dict[str, Callable[[Path], Engine]] = {"memory": lambda _: MemoryEngine(), "sqlite": SqliteEngine}
 PARTITIONS = 5

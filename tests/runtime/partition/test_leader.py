@@ -29,7 +29,7 @@ from ropewalk.storage.ports.read_levels import AtLeast, Stale
 from ropewalk.testing.virtual_time import VirtualLoop, run_virtual
 from tests.runtime.counter import Add, AddAt, counter, request
 from tests.runtime.gated import GatedLog
-from tests.waiting import Wait
+from tests.support.waiting import Wait
 
 IDENTITY = Identity("counter", 0, b"w" * 16)
 

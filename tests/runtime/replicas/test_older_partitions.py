@@ -14,7 +14,7 @@ from ropewalk.events.webhooks.service import with_webhooks
 from ropewalk.storage.local.sqlite import SqliteEngine
 from ropewalk.storage.local.start_stamps import older_among
 from tests.runtime.town import SOURCE, TARGET, Fill, Pay, town
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def run(folder, *commands):

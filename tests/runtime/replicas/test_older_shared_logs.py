@@ -16,7 +16,7 @@ from tests.runtime.town import SOURCE, TARGET, Fill, Pay, town
 from tests.storage.nats.conftest import one_server  # noqa: F401
 from tests.storage.postgresql.conftest import database  # noqa: F401
 from tests.storage.test_checkpoint_archive import Cluster, cluster  # noqa: F401
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 async def logs_after_each_payment():

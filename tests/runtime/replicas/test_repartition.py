@@ -16,7 +16,7 @@ from ropewalk.runtime.replicas.repartition import Part, count_partitions, split
 from ropewalk.runtime.service.service import Service
 from ropewalk.storage.local.memory import MemoryEngine
 from tests.runtime.town import Fill, Pay, PayLater, town
-from tests.waiting import Wait, until
+from tests.support.waiting import Wait, until
 
 PURSES = [f"purse-{number}" for number in range(20)]
 LATER_NS = 50

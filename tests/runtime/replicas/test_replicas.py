@@ -26,7 +26,7 @@ from ropewalk.storage.ports.log import LogRecord
 from ropewalk.storage.ports.read_levels import STRONG, AtLeast, Stale
 from ropewalk.testing.virtual_time import run_virtual
 from tests.runtime.service.test_handles import COUNTERS, Add, apply
-from tests.waiting import Wait, until
+from tests.support.waiting import Wait, until
 
 ANY = Stale(float("inf"))
 BOUNDS = Bounds(snapshot_log_bytes=2_000)

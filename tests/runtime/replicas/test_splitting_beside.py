@@ -14,7 +14,7 @@ from ropewalk.runtime.replicas.repartition import renumber, split
 from ropewalk.runtime.service.service import Service
 from ropewalk.storage.local.sqlite import SqliteEngine
 from ropewalk.testing.workloads.transactions import Account, Deposit, Move, bank
-from tests.waiting import until
+from tests.support.waiting import until
 
 NAMES = ("ada", "bob", "cleo", "eve")
 

@@ -18,7 +18,7 @@ from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.runtime.calls.test_remote_partition import submit_each
 from tests.runtime.replicas.test_replicas import passed
 from tests.runtime.service.test_handles import COUNTERS, Add
-from tests.waiting import Wait
+from tests.support.waiting import Wait
 
 SERVICE = replace(COUNTERS, partitions=4)
 KEYS = [f"key-{n}" for n in range(16)]

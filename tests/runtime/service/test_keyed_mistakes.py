@@ -17,8 +17,8 @@ from ropewalk.replication.sites.machine import SiteMachine
 from ropewalk.storage.local.memory import MemoryEngine, MemorySegmentStore
 from ropewalk.testing.virtual_time import run_virtual
 from tests.runtime.town import SOURCE, TARGET
-from tests.stored import records_in, replay
-from tests.waiting import until
+from tests.support.stored import records_in, replay
+from tests.support.waiting import until
 
 
 class Append(msgspec.Struct, frozen=True, tag=True):

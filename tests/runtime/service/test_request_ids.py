@@ -10,8 +10,8 @@ from ropewalk import open_engine, open_node
 from ropewalk.errors import Rejected
 from ropewalk.http.application import Edge
 from ropewalk.storage.local.memory import MemoryEngine
-from tests import patient_httpx as httpx
 from tests.runtime.tally import Count, engine_with, tally
+from tests.support import patient_httpx as httpx
 
 
 def test_a_text_or_a_uuid_is_the_same_id_in_python_and_over_http_and_after_a_restart(tmp_path: Path) -> None:

@@ -12,8 +12,8 @@ from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import Failed, Rejected
 from ropewalk.http.clients.transport import ask, keys, open_client
 from ropewalk.runtime.node.node import Node
-from tests import patient_httpx as httpx
 from tests.runtime.served import client_of, problem
+from tests.support import patient_httpx as httpx
 
 PRODUCTS = {"tea": 7, "coffee": 5}
 

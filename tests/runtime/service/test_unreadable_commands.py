@@ -21,7 +21,7 @@ from ropewalk.runtime.partition.outbox_sender import OutboxSender
 from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.workloads.transactions import Abort, Commit, Deposit, Hold, Move, bank
 from tests.runtime.tally import Count, CountLater, Undeclared, apply, engine_with, tally
-from tests.waiting import Wait, until
+from tests.support.waiting import Wait, until
 
 
 @pytest.mark.parametrize("by_message", [False, True])

@@ -7,7 +7,7 @@ import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
-from benchmarks.debian import program
+from benchmarks.servers.debian import program
 from ropewalk.host.ports import claim_ports
 from ropewalk.host.system import end_with_parent
 

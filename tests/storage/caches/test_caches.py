@@ -13,7 +13,7 @@ from ropewalk.storage.caches.memory import MemoryCache
 from ropewalk.storage.caches.port import ENTRY_BYTES_MAX, Cache
 from ropewalk.storage.caches.urls import MEMORY, open_cache
 from tests.storage.caches.cache_servers import Server, cache_server
-from tests.waiting import Wait
+from tests.support.waiting import Wait
 
 SERVERS = ("redis", "memcached")
 PATIENT_S = 30.0

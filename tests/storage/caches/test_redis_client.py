@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from redis import Redis
 
-from benchmarks.debian import program
+from benchmarks.servers.debian import program
 from ropewalk import extras
 from ropewalk.host.ports import claim_ports
 from ropewalk.storage.caches.urls import open_cache

@@ -25,7 +25,7 @@ from ropewalk.storage.ports.high_water_mark import Mark
 from ropewalk.storage.ports.log import Log, SharedLog, Trimmed
 from ropewalk.storage.ports.segment_store import open_store
 from ropewalk.storage.ports.snapshots import copy_snapshot, read_snapshot, write_snapshot
-from tests.waiting import Wait
+from tests.support.waiting import Wait
 
 _SEEN_S: Final = 30.0
 """How long a record or a snapshot may take to be seen by another process."""

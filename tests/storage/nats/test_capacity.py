@@ -32,7 +32,7 @@ from ropewalk.storage.nats.reports import Peer, RaftGroup, ServerReport, server_
 from ropewalk.storage.ports.log import Log, LogFull, Trimmed
 from tests.runtime.served import Add, counters
 from tests.storage.journals import BOUNDS, Note, journals, noted
-from tests.waiting import Wait, pause, until
+from tests.support.waiting import Wait, pause, until
 
 LIMITED = {"sync_interval: always": "sync_interval: always, max_file_store: 4MB"}
 LARGE = bytes(1_100_000)

@@ -18,7 +18,7 @@ from ropewalk.storage.nats.engine import NatsEngine
 from ropewalk.storage.nats.local_servers import LocalServers
 from ropewalk.storage.urls import open_engine
 from tests.storage.nats.conftest import configured
-from tests.waiting import Wait, until
+from tests.support.waiting import Wait, until
 
 
 def test_it_is_closed_though_its_server_goes_away_meanwhile(

@@ -18,7 +18,7 @@ from ropewalk.storage.nats.local_servers import LocalServers
 from ropewalk.storage.nats.log import NatsLog, names_of
 from tests.runtime.served import Add, counters
 from tests.storage.conformance.ports import payloads
-from tests.waiting import Wait
+from tests.support.waiting import Wait
 
 WRONG = 5
 NUMBERS = count()

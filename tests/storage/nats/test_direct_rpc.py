@@ -15,7 +15,7 @@ from ropewalk.net.rpc import DirectRpcTransport
 from ropewalk.net.tcp_rpc import Address, Answered, Listener, PeerConnections, open_line, own_host, parse_listen
 from ropewalk.storage.nats.engine import NatsEngine, open_nats
 from ropewalk.storage.nats.local_servers import LocalServers
-from tests.waiting import Wait, until
+from tests.support.waiting import Wait, until
 
 HERE = "127.0.0.1"
 

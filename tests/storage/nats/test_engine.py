@@ -27,7 +27,7 @@ from ropewalk.storage.transfer import snapshot_transfer
 from ropewalk.storage.urls import open_engine
 from ropewalk.testing.virtual_time import run_virtual
 from tests.storage.conformance.ports import ENGINE_CHECKS, SHARED_CHECKS, EngineCheck
-from tests.waiting import Wait, until
+from tests.support.waiting import Wait, until
 
 NUMBERS = count()
 

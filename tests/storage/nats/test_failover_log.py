@@ -27,7 +27,7 @@ from tests.storage.conformance.ports import ENGINE_CHECKS, SHARED_CHECKS, Engine
 from tests.storage.nats.conftest import running
 from tests.storage.nats.test_engine import NUMBERS, Renamed, leader_of
 from tests.storage.relayed import insisting
-from tests.waiting import Wait, until
+from tests.support.waiting import Wait, until
 
 TRIES = 10
 """How often a server may be lost too slowly: NATS then has another leader before the log needs its other stream."""

@@ -20,7 +20,7 @@ from tests.storage.conformance.ports import ENGINE_CHECKS, SHARED_CHECKS, Engine
 from tests.storage.nats.cut import cuttable
 from tests.storage.nats.test_engine import NUMBERS, Renamed
 from tests.storage.nats.test_failover_log import Insisting
-from tests.waiting import pause
+from tests.support.waiting import pause
 
 TRIES = 20
 """How often a check may be told that a server is away. It then begins again with a new log."""

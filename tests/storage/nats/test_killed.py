@@ -11,10 +11,10 @@ import pytest
 from ropewalk.cli.launch.local_cluster import LocalCluster
 from ropewalk.storage.nats.local_servers import LocalServers
 from ropewalk.systems.payments.demo.cluster import Burst
-from tests import patient_httpx as httpx
 from tests.cli.running import Running, running
 from tests.storage.nats import conftest
-from tests.waiting import Wait, pause_up_to
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import Wait, pause_up_to
 
 TRANSFERS = 10_000
 """How many are acknowledged while one of the six is gone."""

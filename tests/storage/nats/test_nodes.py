@@ -13,9 +13,9 @@ from pathlib import Path
 from ropewalk.storage.nats.connection import connect
 from ropewalk.storage.nats.local_servers import LocalServers
 from ropewalk.storage.nats.log import names_of, second_of
-from tests import patient_httpx as httpx
 from tests.cli.running import Running, running
-from tests.waiting import pause_up_to, until
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import pause_up_to, until
 
 NODES = 3
 KILLS = 6

@@ -11,7 +11,7 @@ from ropewalk.storage.nats.failover_log import NatsFailoverLog
 from ropewalk.storage.nats.local_servers import LocalServers, Ports
 from ropewalk.storage.ports.log import LocatedLog
 from ropewalk.storage.urls import open_engine
-from tests.waiting import Wait
+from tests.support.waiting import Wait
 
 REGIONS = {"server-0": "eu", "server-1": "eu", "server-2": "us", "server-3": "ap"}
 

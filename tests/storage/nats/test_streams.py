@@ -15,7 +15,7 @@ from ropewalk.storage.nats.engine import NatsEngine
 from ropewalk.storage.nats.local_servers import LocalServers
 from ropewalk.storage.nats.log import NatsLog, names_of
 from ropewalk.storage.nats.streams import warn_of_absent_replicas
-from tests.waiting import until
+from tests.support.waiting import until
 
 patiently = partial(retry, pause_s=0.05, within_s=60)
 

@@ -13,9 +13,9 @@ from pathlib import Path
 
 from ropewalk.storage.nats.local_servers import LocalServers
 from ropewalk.storage.nats.log import names_of, second_of
-from tests import patient_httpx as httpx
 from tests.cli.running import ROOT, running
 from tests.storage.nats.test_nodes import records_in
+from tests.support import patient_httpx as httpx
 
 SERVICE = """
 from collections.abc import Mapping

@@ -13,7 +13,7 @@ import pytest
 
 from ropewalk.advice.measurement.postgresql import USER, address, installed, server
 from ropewalk.host.ports import claim_ports
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 
 class Server:

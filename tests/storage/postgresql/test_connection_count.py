@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack
 import pytest
 
 from tests.app.bank import bank
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def test_two_instances_with_many_partitions_and_web_workers_need_at_most_16_connections(database, tmp_path):

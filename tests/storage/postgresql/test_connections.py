@@ -12,7 +12,7 @@ from ropewalk.storage.postgresql.connections import Connections
 from ropewalk.storage.urls import open_engine
 from tests.runtime.service.test_handles import COUNTERS, Add
 from tests.storage.postgresql.conftest import running_pooler
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 @pytest.mark.parametrize(("level", "size"), [("serializable", 3), ("repeatable%5C%20read", 1)])

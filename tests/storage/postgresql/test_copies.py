@@ -14,7 +14,7 @@ from ropewalk.storage.postgresql import identity
 from ropewalk.storage.postgresql.identity import _Origin, _Origins
 from tests.runtime.service.test_handles import COUNTERS, Add
 from tests.storage.postgresql.conftest import Server, running_server
-from tests.waiting import until
+from tests.support.waiting import until
 
 SAMPLE = '{"server" : "7300000000000000001", "database" : 16384, "table" : 16400, "transaction" : 740}'
 

@@ -37,15 +37,15 @@ from ropewalk.storage.postgresql import connections, log, rpc
 from ropewalk.storage.postgresql.rpc import Reachability
 from ropewalk.storage.transfer.backup_format import End, Head, Part, PartitionAt, Records
 from ropewalk.storage.urls import folder_of, open_engine
-from tests import patient_httpx as httpx
 from tests.access.secured import access_folder
 from tests.cli.running import Running, running
-from tests.relay import relaying
 from tests.runtime.backups.test_backup import check_a_refused_restore_joins_nobody
 from tests.runtime.service.test_handles import COUNTERS, Add
 from tests.storage.conformance.ports import ENGINE_CHECKS, SHARED_CHECKS, EngineCheck, payloads
 from tests.storage.postgresql.conftest import Server
-from tests.waiting import Wait, until_sync
+from tests.support import patient_httpx as httpx
+from tests.support.relay import relaying
+from tests.support.waiting import Wait, until_sync
 
 NUMBERS = count()
 

@@ -12,11 +12,11 @@ from ropewalk.core.chain import Position
 from ropewalk.runtime.cluster.replica_mover import Placement
 from ropewalk.runtime.replicas.partition_count import with_partitions
 from ropewalk.storage.urls import open_engine
-from tests import patient_httpx as httpx
 from tests.cli.running import asked, ropewalk, running
 from tests.runtime.service.test_handles import COUNTERS, Add
 from tests.storage.postgresql import shop
-from tests.waiting import until, until_sync
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until, until_sync
 
 NUMBERS = count()
 SHOP = "tests.storage.postgresql.shop:app"

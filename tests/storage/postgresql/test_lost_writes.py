@@ -15,7 +15,7 @@ from ropewalk.storage.postgresql.instances import mark_kept, move_kept, open_ins
 from ropewalk.storage.urls import open_engine
 from tests.runtime.service.test_handles import COUNTERS, Add
 from tests.storage.postgresql.test_ephemeral import deployment, sell  # noqa: F401
-from tests.waiting import LIMIT_S, until
+from tests.support.waiting import LIMIT_S, until
 
 # ruff: noqa: F811
 

@@ -24,7 +24,7 @@ from ropewalk.storage.postgresql.tunnel import WINDOW_PACKETS, Tunnel
 from ropewalk.storage.urls import open_engine
 from tests.storage.conformance.ports import SHARED_CHECKS
 from tests.storage.postgresql.test_engine import opening
-from tests.waiting import until
+from tests.support.waiting import until
 
 RELAYED = "&ephemeral=on&listen=off"
 ANSWERING = "ropewalk_relayed.answering"

@@ -15,7 +15,7 @@ from ropewalk.storage.indexes.event_history import EventsKept
 from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.storage.ports.engine import Engine
 from ropewalk.systems.clinical.service import clinical_with
-from tests import patient_httpx as httpx
+from tests.support import patient_httpx as httpx
 
 Json = dict[str, Any]
 

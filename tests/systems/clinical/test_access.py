@@ -12,8 +12,8 @@ from ropewalk.systems.clinical.fhir.validation import check
 from ropewalk.systems.clinical.service import clinical_with
 from tests.access.issuer import Issuer, open_issuer
 from tests.access.secured import Secured, access_folder, secured
+from tests.support.waiting import Wait
 from tests.systems.clinical.sites import Json, Site, consent, document, keys_in, observation, patient
-from tests.waiting import Wait
 
 pytestmark = pytest.mark.anyio
 

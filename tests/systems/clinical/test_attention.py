@@ -12,11 +12,11 @@ from ropewalk.systems.clinical.search.restricted_search import _visible
 from ropewalk.systems.clinical.search.search import own_entries
 from ropewalk.systems.clinical.search.search_index import _document
 from ropewalk.systems.clinical.site.resources import change_of
-from tests.attention import findings
+from tests.support.attention import findings
+from tests.support.waiting import until
 from tests.systems.clinical.sites import consent, observation, open_site, patient
 from tests.systems.clinical.test_matching import MARIA, matched
 from tests.systems.clinical.test_sites import switched
-from tests.waiting import until
 
 pytestmark = pytest.mark.anyio
 

@@ -7,7 +7,7 @@ import pytest
 from ropewalk.replication.sites.service import at_site
 from ropewalk.storage.local.memory import MemoryEngine, MemorySegmentStore
 from ropewalk.systems.clinical.service import clinical
-from tests.stored import records_in, replay
+from tests.support.stored import records_in, replay
 from tests.systems.clinical.sites import Json, Site, consent, keys_in, link_in, observation, open_site, patient
 from tests.systems.clinical.test_access import open_clinic
 from tests.systems.clinical.test_bulk_export import exported, keys

@@ -15,7 +15,7 @@ from ropewalk.systems.clinical.machine import messages
 from ropewalk.systems.clinical.machine.consents import CORRECT, Access, denies, problems_of
 from ropewalk.systems.clinical.machine.versions import ResourceVersion
 from ropewalk.systems.clinical.site.requests import denied_keys
-from tests.stored import records_in, replay
+from tests.support.stored import records_in, replay
 from tests.systems.clinical.sites import Json, consent, link_in, observation, open_site
 from tests.systems.clinical.test_machine import machine
 

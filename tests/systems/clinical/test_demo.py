@@ -7,8 +7,8 @@ import pytest
 from ropewalk.cli.demos.live_demo import runner
 from ropewalk.systems.clinical import demo
 from ropewalk.systems.clinical.demo import show_clinical
-from tests import patient_httpx as httpx
 from tests.console.test_browser import READABLE
+from tests.support import patient_httpx as httpx
 from tests.systems.demo_visits import press, run_as_in_readme, shrink, visit_at_the_end, wait_for_checks
 
 

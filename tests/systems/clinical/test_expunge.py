@@ -20,10 +20,10 @@ from ropewalk.systems.clinical.service import clinical_with
 from ropewalk.systems.clinical.site import failed_uploads, large_files
 from ropewalk.systems.clinical.site.large_files import store_chunk
 from tests.access.secured import secured
+from tests.support.waiting import Wait, until
 from tests.systems.clinical.sites import Site, consent, document, observation, open_site, patient
 from tests.systems.clinical.test_large_files import SCAN, download, upload
 from tests.systems.clinical.test_machine import machine
-from tests.waiting import Wait, until
 
 pytestmark = pytest.mark.anyio
 

@@ -9,8 +9,8 @@ from click.testing import CliRunner
 
 from ropewalk.systems.clinical.cli.import_command import load
 from ropewalk.systems.clinical.fhir.validation import check
-from tests.attention import ignored_notices
 from tests.events.webhooks.receiver import receiving
+from tests.support.attention import ignored_notices
 from tests.systems.clinical.sites import Json, consent, observation, open_site, patient
 from tests.systems.clinical.subscriptions.hooks import backported, subscription
 

@@ -20,8 +20,8 @@ from ropewalk.systems.clinical.machine.chunks import CHUNK_BYTES, CHUNK_KEY, Man
 from ropewalk.systems.clinical.machine.versions import Versions
 from ropewalk.systems.clinical.site.binary_reader import decoded, string_start
 from ropewalk.systems.clinical.site.outcomes import Refused
-from tests import patient_httpx as httpx
-from tests.stored import replay
+from tests.support import patient_httpx as httpx
+from tests.support.stored import replay
 from tests.systems.clinical.sites import WAIT, Json, Site, consent, open_site, patient
 from tests.systems.clinical.test_machine import machine
 

@@ -32,7 +32,7 @@ from ropewalk.systems.clinical.machine.versions import Versions
 from ropewalk.systems.clinical.service import clinical
 from ropewalk.systems.clinical.site.resources import change_of
 from ropewalk.testing.machine_checks import check_machine
-from tests.stored import replay
+from tests.support.stored import replay
 from tests.systems.clinical.sites import consent, observation, patient
 
 WHO = Asked("Practitioner/17", "TREAT", "update", "", 1_700_000_000_000)

@@ -5,7 +5,7 @@ import gzip
 from http import HTTPStatus
 
 from ropewalk.systems.clinical.limits import RESOURCE_BYTES_MAX
-from tests import patient_httpx as httpx
+from tests.support import patient_httpx as httpx
 from tests.systems.clinical.sites import keys_in, link_in, observation, open_site, patient
 
 

@@ -17,8 +17,8 @@ from ropewalk.storage.local.sqlite import SqliteEngine
 from ropewalk.systems.clinical.machine.audit_trail import Audited, line_of
 from ropewalk.systems.clinical.machine.messages import Asked
 from ropewalk.systems.clinical.search import search_index
-from tests import patient_httpx as httpx
 from tests.storage.test_inverted_index import damage
+from tests.support import patient_httpx as httpx
 from tests.systems.clinical.sites import WAIT, Site, consent, keys_in, link_in, observation, open_site, patient
 from tests.systems.clinical.test_transactions import entry
 

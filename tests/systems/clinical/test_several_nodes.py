@@ -15,10 +15,10 @@ from ropewalk.replication.sites import at_site
 from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.storage.urls import open_engine
 from ropewalk.systems.clinical.service import clinical_with
-from tests import patient_httpx as httpx
 from tests.access.secured import secured
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import Wait
 from tests.systems.clinical.sites import WAIT, Site, consent, keys_in, link_in, observation, open_site, patient
-from tests.waiting import Wait
 
 pytestmark = pytest.mark.anyio
 

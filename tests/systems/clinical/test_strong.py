@@ -15,9 +15,9 @@ from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.systems.clinical.service import clinical_with
 from ropewalk.systems.clinical.site.strong import StrongPolicy
 from tests.access.secured import access_folder, secured
+from tests.support.waiting import Wait
 from tests.systems.clinical.sites import WAIT, Json, Site, open_site, patient
 from tests.systems.clinical.test_sites import switched
-from tests.waiting import Wait
 
 pytestmark = pytest.mark.anyio
 

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from tests.requirements import require_folder
+from tests.harness.requirements import require_folder
 
 COMMERCE = Path(__file__).parents[3] / "../shared/data/commerce"
 

@@ -12,10 +12,10 @@ from ropewalk.systems.commerce.currencies import amount_text
 from ropewalk.systems.commerce.panel import show
 from ropewalk.systems.commerce.price_check import watch_prices
 from ropewalk.systems.commerce.service import commerce
-from tests.attention import findings
 from tests.runtime.served import client_of
+from tests.support.attention import findings
+from tests.support.waiting import until
 from tests.systems.commerce.checkout.shops import SHOP, begin, lines, paying, shipping
-from tests.waiting import until
 
 HEAD = "Handle,Title,Price,Compare-at price,SKU,Inventory quantity\n"
 

@@ -8,7 +8,7 @@ import pytest
 from ropewalk.cli_toolkit.terminal import open_console
 from ropewalk.systems.commerce import demo, demo_quorum
 from ropewalk.systems.commerce.demo import show_commerce
-from tests.requirements import require
+from tests.harness.requirements import require
 from tests.systems.demo_visits import last_page, run_as_in_readme, shrink
 
 

@@ -16,10 +16,10 @@ from ropewalk.http.server import serving
 from ropewalk.storage.local.identity import FolderRegister, resume_all
 from ropewalk.storage.local.sqlite import SqliteEngine
 from ropewalk.systems.commerce.service import commerce_with
-from tests import patient_httpx as httpx
 from tests.runtime.backups.test_backup import back_up
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import Wait
 from tests.systems.commerce.checkout.shops import begin, open_shop, paying
-from tests.waiting import Wait
 
 SKUS = [f"bulb-{number}" for number in range(12)]
 BULBS = "Handle,Title,Variant SKU,Variant Price,Variant Inventory Qty\n" + "".join(

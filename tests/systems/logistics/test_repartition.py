@@ -17,9 +17,9 @@ from ropewalk.storage.local.identity import FolderRegister, resume_all
 from ropewalk.storage.local.sqlite import SqliteEngine
 from ropewalk.systems.logistics.repartition import logistics_to_divide
 from ropewalk.systems.logistics.service import logistics_with
-from tests import patient_httpx as httpx
 from tests.runtime.backups.test_backup import back_up
-from tests.waiting import Wait
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import Wait
 
 DEVICES = [f"van-{number}" for number in range(20)]
 DEPOT = {"type": "Point", "coordinates": [13.4, 52.5], "metres": 500}

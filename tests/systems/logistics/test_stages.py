@@ -19,9 +19,9 @@ from ropewalk.systems.logistics.service import logistics_with
 from ropewalk.systems.logistics.stages import Stage, joined
 from ropewalk.systems.logistics.tracks.messages import fixes_in
 from ropewalk.systems.logistics.tracks.service import tracks_with
-from tests import patient_httpx as httpx
 from tests.runtime.served import client_of
-from tests.waiting import Wait, until
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import Wait, until
 
 
 def _echo(_: Mapping[str, int], entry: Entry[ReceivedEvent]) -> Applied[int]:

@@ -15,8 +15,8 @@ from ropewalk.systems.media.limits import VIEWERS_MAX
 from ropewalk.systems.media.pending_uploads import Arriving
 from ropewalk.systems.media.service import media_with
 from ropewalk.systems.media.store import Store
-from tests import patient_httpx as httpx
-from tests.waiting import Wait
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import Wait
 
 SEGMENT = bytes(range(256)) * 1_000
 """What takes several turns to send."""

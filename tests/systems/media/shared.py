@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from tests.requirements import require_folder
+from tests.harness.requirements import require_folder
 
 _FOLDERS = [folder / "shared/data/media" for folder in Path(__file__).parents]
 MEDIA = next(filter(Path.is_dir, _FOLDERS), _FOLDERS[0])

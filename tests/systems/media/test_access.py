@@ -24,15 +24,15 @@ from ropewalk.runtime.service.extensions import SERVERS
 from ropewalk.systems.media.edges import open_media_edge
 from ropewalk.systems.media.service import media_with
 from ropewalk.systems.media.store import Store
-from tests import patient_httpx as httpx
 from tests.access.secured import Secured, access_folder, bearer, problem, running, secured, trusting
 from tests.access.test_edge_nodes import answers, rewrite
-from tests.requirements import require
+from tests.harness.requirements import require
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until
 from tests.systems.logistics.map.browser import opened
 from tests.systems.media.serving import LIST, SEGMENT, open_media
 from tests.systems.media.test_fast_path import becomes_at_hand
 from tests.systems.media.test_players import encode, frames
-from tests.waiting import until
 
 pytestmark = pytest.mark.usefixtures("unpaced")
 

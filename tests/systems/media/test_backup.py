@@ -11,7 +11,7 @@ from ropewalk.cli.main import main
 from ropewalk.http import serving
 from ropewalk.systems.media.service import media_with
 from ropewalk.systems.media.store import Store
-from tests import patient_httpx as httpx
+from tests.support import patient_httpx as httpx
 from tests.systems.media.serving import LIST, SEGMENT, open_media
 
 pytestmark = pytest.mark.usefixtures("unpaced")

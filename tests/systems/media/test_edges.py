@@ -20,9 +20,9 @@ from ropewalk.systems.media.edges import open_media_edge
 from ropewalk.systems.media.pending_uploads import Arriving
 from ropewalk.systems.media.service import media_with
 from ropewalk.systems.media.store import Store
-from tests import patient_httpx as httpx
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until
 from tests.systems.media.serving import LIST, SEGMENT, overtake, publish
-from tests.waiting import until
 
 pytestmark = pytest.mark.usefixtures("unpaced")
 

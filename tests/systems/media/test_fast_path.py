@@ -8,10 +8,10 @@ import pytest
 
 from ropewalk.errors import NotAccepted
 from ropewalk.systems.media.playback_routes import Playing
-from tests import patient_httpx as httpx
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until
 from tests.systems.media.serving import SEGMENT, publish
 from tests.systems.media.test_edges import open_edges, open_publisher
-from tests.waiting import until
 
 pytestmark = pytest.mark.usefixtures("unpaced")
 

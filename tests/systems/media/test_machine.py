@@ -40,7 +40,7 @@ from ropewalk.systems.media.messages import (
     Variants,
 )
 from ropewalk.systems.media.service import titles_with
-from tests.stored import replay
+from tests.support.stored import replay
 
 SECOND_NS = 1_000_000_000
 

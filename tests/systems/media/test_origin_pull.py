@@ -22,11 +22,11 @@ from ropewalk.systems.media.origin_pull import Outside, OutsideTitles
 from ropewalk.systems.media.store import Store
 from ropewalk.systems.media.titles import title_of
 from ropewalk.testing.virtual_time import run_virtual
-from tests import patient_httpx as httpx
 from tests.replication.blobs.nodes import PUBLISHER, Nodes, passed
 from tests.storage.conformance.blobs import read_all
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until
 from tests.systems.media.serving import LIST, SEGMENT
-from tests.waiting import until
 
 pytestmark = pytest.mark.usefixtures("unpaced")
 

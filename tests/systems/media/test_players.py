@@ -13,8 +13,8 @@ from time import sleep
 import pytest
 
 from ropewalk.systems.media.page.page import library
-from tests import patient_httpx as httpx
 from tests.cli.running import Running, ropewalk, running
+from tests.support import patient_httpx as httpx
 from tests.systems.logistics.map.browser import opened
 
 _PLAY = """

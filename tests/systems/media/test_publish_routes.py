@@ -16,11 +16,11 @@ from ropewalk.systems.media.messages import TOO_LONG
 from ropewalk.systems.media.pending_uploads import Arriving
 from ropewalk.systems.media.service import media_with
 from ropewalk.systems.media.store import Store
-from tests import patient_httpx as httpx
-from tests.attention import ignored_notices
 from tests.runtime.served import client_of
+from tests.support import patient_httpx as httpx
+from tests.support.attention import ignored_notices
+from tests.support.waiting import Wait
 from tests.systems.media.serving import LIST, SEGMENT, open_media, overtake, publish
-from tests.waiting import Wait
 
 pytestmark = pytest.mark.usefixtures("unpaced")
 

@@ -29,10 +29,10 @@ from ropewalk.systems.media.playlists import validation
 from ropewalk.systems.media.playlists.parser import read
 from ropewalk.systems.media.playlists.writer import write
 from ropewalk.systems.media.service import titles_with
+from tests.support.waiting import until
 from tests.systems.media.serving import open_media
 from tests.systems.media.test_edges import open_edges, open_publisher
 from tests.systems.media.test_machine import Node, blob
-from tests.waiting import until
 
 PATH = "/match/index.m3u8"
 HEAD = "#EXTM3U\n#EXT-X-TARGETDURATION:2\n"

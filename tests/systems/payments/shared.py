@@ -6,7 +6,7 @@ is, nothing of it may be missing.
 
 from pathlib import Path
 
-from tests.requirements import require_folder
+from tests.harness.requirements import require_folder
 
 PAYMENTS = Path(__file__).parents[3] / "../shared/data/payments"
 CASES = PAYMENTS.parents[1] / "cases/payments"

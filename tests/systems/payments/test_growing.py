@@ -20,12 +20,12 @@ from ropewalk.systems.payments.machine import PaymentsMachine
 from ropewalk.systems.payments.routes.cards import card_operations
 from ropewalk.systems.payments.service import payments_with
 from ropewalk.systems.payments.workloads.activity import check_activity
-from tests import patient_httpx as httpx
 from tests.events.webhooks.receiver import receiving
 from tests.runtime.backups.test_backup import back_up, frames_of
 from tests.runtime.served import client_of, problem
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until
 from tests.systems.payments.processing.town import CAPSTAN, HARBOR, MEADOW, batch_of, file_of
-from tests.waiting import until
 
 SHARDS = 4
 WHY = {"who": "ann", "why": "a reason"}

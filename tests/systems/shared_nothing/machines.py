@@ -10,9 +10,9 @@ from uuid import uuid4
 
 from ropewalk.host.ports import claim_ports
 from ropewalk.storage.nats.local_servers import LocalServers, Ports
-from tests import patient_httpx as httpx
-from tests.preloaded import Forked
-from tests.waiting import Wait, until_sync
+from tests.support import patient_httpx as httpx
+from tests.support.preloaded import Forked
+from tests.support.waiting import Wait, until_sync
 
 HOSTS = ("127.0.0.1", "127.0.0.2", "127.0.0.3")
 PAUSE_S = 0.1

@@ -3,7 +3,7 @@
 import re
 from contextlib import ExitStack
 
-from tests import patient_httpx as httpx
+from tests.support import patient_httpx as httpx
 from tests.systems.clinical.sites import CLERK, consent, observation, patient
 from tests.systems.shared_nothing.machines import HOSTS, Machine, Server, through_replacements
 

@@ -5,8 +5,8 @@ from random import Random
 
 import pytest
 
+from tests.support.waiting import until_sync
 from tests.systems.shared_nothing.machines import PAUSE_S, cluster_in, through_replacements
-from tests.waiting import until_sync
 
 PLAYLIST = "#EXTM3U\n#EXT-X-TARGETDURATION:2\n#EXTINF:2,\n0.ts\n"
 

@@ -6,9 +6,9 @@ import pytest
 
 from ropewalk.host.ports import claim_ports
 from ropewalk.systems.payments.cards.tokens import card_number
-from tests.preloaded import ROOT
+from tests.support.preloaded import ROOT
+from tests.support.waiting import until_sync
 from tests.systems.shared_nothing.machines import PAUSE_S, Machine, cluster_in, through_replacements
-from tests.waiting import until_sync
 
 HARBOR = "991000122"
 MEADOW = "992000231"

@@ -24,7 +24,7 @@ from ropewalk.testing.simulation.concurrent_calls import run_concurrently
 from ropewalk.testing.verdict import Passed, Violation
 from tests.app.state_machine.spanning_commands import contended
 from tests.app.state_machine.spanning_commands.contended import Name
-from tests.known_seeds import known_first
+from tests.support.known_seeds import known_first
 
 
 @dataclass

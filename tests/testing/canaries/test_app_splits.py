@@ -8,7 +8,7 @@ from ropewalk.core.lsm.ordered_store import OrderedStore
 from ropewalk.testing.simulation.concurrent_calls import run_concurrently
 from ropewalk.testing.verdict import Violation
 from tests.app.state_machine.spanning_commands import contended
-from tests.known_seeds import known_first
+from tests.support.known_seeds import known_first
 
 BUGS = {
     "later writes are not copied": (ShareCopy, "before_write", lambda *_: ()),

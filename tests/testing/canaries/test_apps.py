@@ -8,7 +8,7 @@ from ropewalk.core.proposal import Proposal
 from ropewalk.runtime.partition.evaluator import Evaluator
 from ropewalk.testing.verdict import Violation
 from ropewalk.testing.workloads.app_journal import run_journal
-from tests.known_seeds import known_first
+from tests.support.known_seeds import known_first
 
 
 def claim_found(seeds=20):

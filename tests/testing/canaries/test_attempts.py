@@ -10,7 +10,7 @@ from ropewalk.core.proposal import Proposal
 from ropewalk.core.recent_writes import RecentWrites
 from ropewalk.testing.simulation.follower_attempts import AttemptSimulation, run_attempts
 from ropewalk.testing.verdict import Passed, Violation
-from tests.known_seeds import known_first
+from tests.support.known_seeds import known_first
 
 SERIAL, ONCE, TIME = "that of a serial run", "takes effect once", "never goes back"
 

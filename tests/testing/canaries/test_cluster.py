@@ -16,8 +16,8 @@ from ropewalk.testing.cluster import simulated_nodes
 from ropewalk.testing.cluster.simulated_nodes import run_nodes
 from ropewalk.testing.verdict import Violation
 from ropewalk.testing.workloads.transactions import TransfersOnNodes
-from tests.known_seeds import known_first
 from tests.runtime.replicas import test_replicas
+from tests.support.known_seeds import known_first
 
 SEEDS = 20
 FAULTS = ("kill", "stop", "cut", "clock", "lead")

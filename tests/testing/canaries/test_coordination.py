@@ -19,7 +19,7 @@ from ropewalk.testing.verdict import Violation
 from ropewalk.testing.workloads import locks_history
 from ropewalk.testing.workloads.locks import Coordination
 from ropewalk.testing.workloads.locks_history import COUNTER, LOCKS, SHARED_KEY, check_clients
-from tests.known_seeds import known_first
+from tests.support.known_seeds import known_first
 
 SEEDS = 20
 

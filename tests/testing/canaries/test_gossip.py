@@ -7,8 +7,8 @@ from ropewalk.net.gossip.member import Gossip
 from ropewalk.net.gossip.membership import MemberList
 from ropewalk.testing.gossip.scenarios import run_gossip
 from ropewalk.testing.verdict import Violation
-from tests.known_seeds import known_first
 from tests.net.gossip import test_member
+from tests.support.known_seeds import known_first
 
 SEEDS = 30
 

@@ -9,7 +9,7 @@ import pytest
 
 from ropewalk.systems.payments.ledger import oracle
 from ropewalk.systems.payments.ledger.oracle import Guard, State
-from tests.known_seeds import known_first
+from tests.support.known_seeds import known_first
 from tests.systems.payments.ledger.scenarios import Scenario
 
 SEEDS, STEPS = 80, 60

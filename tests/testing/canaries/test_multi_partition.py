@@ -14,7 +14,7 @@ from ropewalk.testing.simulation.multi_partition import run_simulation
 from ropewalk.testing.verdict import Violation
 from ropewalk.testing.workloads import message_bank
 from ropewalk.testing.workloads.message_bank import Branches
-from tests.known_seeds import known_first
+from tests.support.known_seeds import known_first
 
 SEEDS = 12
 

@@ -4,7 +4,7 @@ import pytest
 
 from ropewalk.testing.simulation.user_service import run_own
 from ropewalk.testing.verdict import Violation
-from tests.known_seeds import known_first
+from tests.support.known_seeds import known_first
 from tests.testing.canaries import mistaken
 
 SEEDS = 10

@@ -28,7 +28,7 @@ from ropewalk.systems.payments.workloads.cards import Authorisations
 from ropewalk.systems.payments.workloads.instant import Instants, OmnibusInstants
 from ropewalk.testing.simulation.multi_partition import run_simulation
 from ropewalk.testing.verdict import Violation
-from tests.known_seeds import known_first
+from tests.support.known_seeds import known_first
 
 SEEDS = 6
 

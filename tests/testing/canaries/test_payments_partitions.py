@@ -18,7 +18,7 @@ from ropewalk.systems.payments.workloads.shards import Shards
 from ropewalk.testing.simulation.multi_partition import run_simulation
 from ropewalk.testing.verdict import Violation
 from ropewalk.testing.workload import PartitionedWorkload
-from tests.known_seeds import known_first
+from tests.support.known_seeds import known_first
 
 SEEDS = 5
 

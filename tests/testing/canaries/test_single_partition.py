@@ -30,7 +30,7 @@ from ropewalk.testing.checkers.history import Acknowledged, Broken, _check_ackno
 from ropewalk.testing.simulation.single_partition import run_single_partition
 from ropewalk.testing.verdict import Violation
 from ropewalk.testing.workloads.keyed_bank import Move
-from tests.known_seeds import known_first
+from tests.support.known_seeds import known_first
 
 SEEDS = 60
 

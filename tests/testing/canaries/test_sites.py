@@ -8,7 +8,7 @@ from ropewalk.replication.sites.signatures import Gathered
 from ropewalk.replication.sites.versions import with_version
 from ropewalk.testing.simulation.sites import run_sites
 from ropewalk.testing.verdict import Violation
-from tests.known_seeds import known_first
+from tests.support.known_seeds import known_first
 
 SEEDS = 12
 

@@ -13,7 +13,7 @@ from ropewalk.testing.simulation.multi_partition import run_simulation
 from ropewalk.testing.verdict import Violation
 from ropewalk.testing.workloads.subscribers import Points
 from tests.events import test_subscriptions as following
-from tests.known_seeds import known_first
+from tests.support.known_seeds import known_first
 
 parcels_of, take_in = subscriptions._parcels, Mailbox.take_in
 

@@ -13,7 +13,7 @@ import pytest
 
 from ropewalk.errors import Rejected
 from ropewalk.testing.cluster.hosts import CLIENTS, Disk, Hosts, begin_apart, shares_of
-from tests.requirements import require_namespaces
+from tests.harness.requirements import require_namespaces
 
 PATIENCE_S = 60.0
 

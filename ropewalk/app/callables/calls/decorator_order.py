@@ -1,6 +1,6 @@
 """The check that no decorator wraps a function from above its `@app.command`, where routes and timers skip it.
 
-Checked by: tests/app/test_ordinary_calls.py
+Checked by: tests/app/callables/test_ordinary_definitions.py
 """
 
 import inspect

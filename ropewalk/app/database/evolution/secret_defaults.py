@@ -1,6 +1,6 @@
 """Defaults that may be secrets. Stamps and schemas would keep them in plain text.
 
-Checked by: tests/app/database/rows/test_right_values.py, tests/app/test_ordinary_calls.py
+Checked by: tests/app/database/rows/test_right_values.py, tests/app/callables/test_ordinary_definitions.py
 """
 
 import ast

@@ -11,10 +11,10 @@ from uuid import uuid4
 import pytest
 
 from ropewalk.advice.measurement.postgresql import USER
-from tests import patient_httpx as httpx
 from tests.app.data_tools.sql.conftest import Target
 from tests.cli.running import ROOT
 from tests.storage.postgresql.conftest import database  # noqa: F401
+from tests.support import patient_httpx as httpx
 
 EXAMPLE = ROOT / "examples" / "django_shop"
 

@@ -12,7 +12,7 @@ from shop.models import Order
 from ropewalk import App
 from ropewalk.app.callables.frameworks.django_connections import ORM_THREADS_MAX
 from ropewalk.errors import RopewalkError
-from tests.waiting import until, until_sync
+from tests.support.waiting import until, until_sync
 
 app = App("cases")
 RELEASED, ARRIVED = threading.Event(), []

@@ -7,7 +7,7 @@ from functools import partial
 
 from tests.app.callables.frameworks.conftest import EXAMPLE
 from tests.cli.running import ROOT, running
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 
 def test_a_shop_adopts_ropewalk_and_leaves_without_losing_an_order_or_a_unit(project, tmp_path):

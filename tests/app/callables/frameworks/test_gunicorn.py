@@ -9,7 +9,7 @@ import pytest
 from ropewalk.host.ports import claim_ports
 from tests.app.callables.frameworks.conftest import EXAMPLE
 from tests.cli.running import ropewalk, running
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 WSGI = "tests.app.callables.frameworks.counter:wsgi()"
 

@@ -7,9 +7,9 @@ import pytest
 
 from ropewalk.errors import Rejected
 from ropewalk.host.ports import claim_ports
-from tests import patient_httpx as httpx
 from tests.app.callables.frameworks.counter import app, visit
 from tests.cli.running import ropewalk
+from tests.support import patient_httpx as httpx
 
 
 def test_it_serves_local_operators_but_no_calls_and_no_proxies(tmp_path):

@@ -15,9 +15,9 @@ from ropewalk import App
 from ropewalk.app.errors import AppUsageError
 from ropewalk.host.background_loop import BackgroundLoop
 from ropewalk.http.wsgi_bridge import WsgiExchange, scope_of
-from tests import patient_httpx as httpx
 from tests.cli.running import ropewalk
-from tests.waiting import LIMIT_S, until_sync
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import LIMIT_S, until_sync
 
 
 def site(_, start_response):

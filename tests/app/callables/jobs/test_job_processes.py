@@ -9,7 +9,7 @@ from tests.access.secured import access_folder
 from tests.app import gated
 from tests.cli.running import ROOT, asked, ropewalk, running
 from tests.storage.nats.conftest import one_server  # noqa: F401 - a fixture
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 APP = "tests.app.gated:app"
 

@@ -26,8 +26,8 @@ from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.app.state_machine.spanning_commands.test_rerouting import network  # noqa: F401
 from tests.coordination.jobs.test_operating import command
-from tests.splitting import split
-from tests.waiting import until
+from tests.support.splitting import split
+from tests.support.waiting import until
 
 REQUEST_IDS_S = 60
 

@@ -19,9 +19,9 @@ from ropewalk.http.application import Edge
 from ropewalk.http.server import serving_application
 from ropewalk.testing.simulation.user_app import run_app
 from ropewalk.testing.verdict import Passed
-from tests import patient_httpx as httpx
 from tests.app.mail import mail
 from tests.cli.running import ROOT
+from tests.support import patient_httpx as httpx
 
 NOW = datetime(2027, 3, 27, tzinfo=UTC)
 

@@ -15,7 +15,7 @@ from ropewalk.core.callers import Caller
 from ropewalk.core.machine import Batch, Received
 from ropewalk.core.mailbox import Retry
 from ropewalk.http.application import Edge
-from tests import patient_httpx as httpx
+from tests.support import patient_httpx as httpx
 
 ADA, BEN = (Caller(name, ("client",)) for name in ("ada", "ben"))
 HOUR = timedelta(hours=1)

@@ -25,7 +25,7 @@ from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.app.callables.jobs import test_job_shards
 from tests.app.state_machine.spanning_commands.test_rerouting import network  # noqa: F401
 from tests.effects.machines import pause
-from tests.splitting import split
+from tests.support.splitting import split
 
 
 @dataclass

@@ -8,11 +8,11 @@ from itertools import count
 
 import pytest
 
-from benchmarks.commits import LAST_RELEASE
+from benchmarks.harness.commits import LAST_RELEASE
 from ropewalk.runtime.service.operations import DEADLINE
-from tests.requirements import require_release
+from tests.harness.requirements import require_release
 from tests.rolling_upgrade.cluster import NODES, Cluster
-from tests.waiting import until
+from tests.support.waiting import until
 
 PROGRAM = """
 from ropewalk import App

@@ -21,7 +21,7 @@ from tests.app.node.effects.journals import view, virtual_node
 from tests.console.test_pages import with_console
 from tests.coordination.jobs.test_operating import command
 from tests.effects.machines import pause
-from tests.waiting import Wait
+from tests.support.waiting import Wait
 
 HOUR_S = 3_600
 FORMS = "step", "job", "command", "undo", "undo job", "child"

@@ -15,14 +15,14 @@ from ropewalk.coordination.jobs.routes import QueueOrSchedule, pause_queue, spli
 from ropewalk.errors import Rejected
 from ropewalk.http.endpoints import CallOptions
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
-from tests import patient_httpx as httpx
 from tests.app import dispatching as d
 from tests.cli.running import running
 from tests.cli.test_nodes import leaders, three_nodes
 from tests.console.consoles import JSON
 from tests.coordination.jobs.test_operating import command
 from tests.runtime.replicas.test_replicas import passed
-from tests.waiting import Wait
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import Wait
 
 APP = "tests.app.dispatching:app"
 PATIENT = {"deadline_s": 60}

@@ -7,16 +7,16 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.data_copies import clone_folder
+from benchmarks.loads.data_copies import clone_folder
 from ropewalk import App, Flow, this_step
 from ropewalk.app.database.store.schema import KEY_EPOCH
 from ropewalk.app.database.transactions.key_epochs import NUMBER_BYTES, current
 from ropewalk.core.codec import Kind
 from ropewalk.core.event_feed import Feed
 from ropewalk.core.mailbox import Evaluated
-from tests import patient_httpx as httpx
 from tests.cli.running import asked, ropewalk, running
-from tests.waiting import until_sync
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until_sync
 
 app, charges, plans = App("renewals"), [], ["a", "b", "b"]
 

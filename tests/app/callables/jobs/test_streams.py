@@ -20,11 +20,11 @@ from ropewalk.coordination.jobs import client, streams
 from ropewalk.coordination.jobs.messages import AppendItems, CancelJobs, SplitQueue
 from ropewalk.coordination.jobs.state import STREAMS
 from ropewalk.errors import Failed, Rejected
-from tests import patient_httpx as httpx
 from tests.app.callables.jobs.test_jobs import served
 from tests.app.embedding.test_web import TestClient
 from tests.cli.running import ROOT
-from tests.waiting import Wait
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import Wait
 
 
 @dataclass

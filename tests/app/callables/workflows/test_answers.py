@@ -12,7 +12,7 @@ from ropewalk.app.database.transactions import queue
 from ropewalk.app.database.transactions.transaction import current
 from ropewalk.errors import NotAccepted
 from ropewalk.runtime.replicas.replica_set import ReplicaSet
-from tests.waiting import until
+from tests.support.waiting import until
 
 app, shop, desk, seen = App("answers"), App("shop"), App("desk"), []
 HOUR = timedelta(hours=1)

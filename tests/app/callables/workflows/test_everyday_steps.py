@@ -21,7 +21,7 @@ from ropewalk.coordination.workflows.replay import replayed
 from ropewalk.coordination.workflows.state import Entry
 from ropewalk.core.codec import decode_value
 from ropewalk.errors import Failed, Rejected
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 
 def app_with(body):

@@ -14,9 +14,9 @@ from ropewalk.coordination.workflows.messages import Rerun
 from ropewalk.core.codec import encode_message
 from ropewalk.http.application import Edge
 from ropewalk.http.server import serving_application
-from tests import patient_httpx as httpx
 from tests.access.test_purge import MARKER, files_with_marker
-from tests.waiting import Wait
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import Wait
 
 
 @dataclass

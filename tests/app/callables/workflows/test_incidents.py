@@ -17,7 +17,7 @@ from ropewalk.http.builtin_routes.dead_letter_routes import RetryAside, retry_as
 from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.app.node.effects.journals import discard_incidents
-from tests.waiting import until
+from tests.support.waiting import until
 
 app, errors, refunds = App("tickets"), [], []
 

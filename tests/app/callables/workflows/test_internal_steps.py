@@ -24,7 +24,7 @@ from ropewalk.runtime.node.node import Node
 from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.effects.machines import pause
-from tests.waiting import until
+from tests.support.waiting import until
 
 STORED = Path(__file__).parents[2] / "stored/direct-steps.msgpack"
 

@@ -19,10 +19,10 @@ from ropewalk.coordination.workflows.state import What
 from ropewalk.coordination.workflows.timeline import steps_of
 from ropewalk.http.companions import ask_as
 from ropewalk.testing.virtual_time import run_virtual
-from tests import patient_httpx as httpx
 from tests.app.callables.workflows.test_deadlines import world  # noqa: F401 - a fixture
 from tests.app.database.evolution.test_callers import connected
 from tests.runtime.partition.test_leader import seconds_pass
+from tests.support import patient_httpx as httpx
 
 HOUR_S = 3_600
 

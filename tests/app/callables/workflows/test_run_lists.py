@@ -20,7 +20,7 @@ from tests.app.callables.workflows.test_run_shards import new_log, sharded_node
 from tests.console.test_pages import with_console
 from tests.coordination.jobs.test_operating import command
 from tests.effects.machines import pause
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def claims():

@@ -38,14 +38,14 @@ from ropewalk.http import serving
 from ropewalk.runtime.cluster import Placement
 from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
-from tests import patient_httpx as httpx
 from tests.app.callables.jobs import test_job_shards
 from tests.app.database.transactions.test_cancelled_timers import load_sample
 from tests.app.state_machine.spanning_commands.test_rerouting import network  # noqa: F401
 from tests.coordination.jobs.test_operating import command
-from tests.spans import collected
-from tests.splitting import split
-from tests.waiting import until
+from tests.support import patient_httpx as httpx
+from tests.support.spans import collected
+from tests.support.splitting import split
+from tests.support.waiting import until
 
 JOURNAL = "shop-workflows"
 HOLD = encode_value(TIMEOUT_HOLD)

@@ -7,11 +7,11 @@ from ropewalk import App, Flow
 from ropewalk.app.node.background.job_service import kinds_of
 from ropewalk.coordination.jobs import running_jobs
 from ropewalk.coordination.jobs.shard_marks import shard_of
-from tests import patient_httpx as httpx
 from tests.access.test_purge import MARKER, files_with_marker
 from tests.cli.running import running
 from tests.coordination.jobs.test_operating import command
-from tests.waiting import until
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until
 
 app = App("desk")
 

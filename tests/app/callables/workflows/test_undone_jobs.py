@@ -8,7 +8,7 @@ import pytest
 from ropewalk import App, Flow, Refuse
 from ropewalk.coordination.jobs.worker import Worker
 from ropewalk.errors import Rejected
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def payments(charge):

@@ -23,7 +23,7 @@ from ropewalk.testing.virtual_time import run_virtual
 from tests.app.database.evolution.unstamped import without_stamps
 from tests.cli.running import running
 from tests.runtime.partition.test_leader import seconds_pass
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 
 def token():

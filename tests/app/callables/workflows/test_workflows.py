@@ -21,7 +21,7 @@ from ropewalk.errors import Damaged, Failed, OutcomeUnknown, Rejected
 from tests.app.callables.jobs.test_jobs import served
 from tests.app.onboarding import Account, nightly, onboarding
 from tests.cli.running import ROOT
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 DAY_S = 86_400
 

@@ -24,7 +24,7 @@ from ropewalk.runtime.service.online_split import SPLITTER, SplitRequest
 from ropewalk.storage.local.memory import MemoryEngine, MemoryLog
 from tests.app.data_tools.link.rentals import Customer
 from tests.app.data_tools.test_export import run
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.anyio
 

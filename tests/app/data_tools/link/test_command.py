@@ -4,12 +4,12 @@ import json
 
 import pytest
 
-from tests import patient_httpx as httpx
 from tests.app.data_tools.link.conftest import OUTBOX
 from tests.app.data_tools.link.rentals import APP
 from tests.app.data_tools.test_export import run
 from tests.cli.running import running
-from tests.waiting import until_sync
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until_sync
 
 NAME = "tests.app.data_tools.link.rentals:APP"
 TRIGGERS = "SELECT oid, xmin FROM pg_trigger WHERE NOT tgisinternal ORDER BY oid"

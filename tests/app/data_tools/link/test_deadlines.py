@@ -14,7 +14,7 @@ from ropewalk.coordination.workflows.messages import Answer, GetRun, ReportOvert
 from ropewalk.http.builtin_routes.dead_letter_routes import RetryAside, retry_aside
 from ropewalk.http.companions import ask_as
 from ropewalk.storage.local.memory import MemoryEngine
-from tests.waiting import until
+from tests.support.waiting import until
 
 app = App("checkouts")
 

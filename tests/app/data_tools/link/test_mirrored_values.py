@@ -20,7 +20,7 @@ from ropewalk.errors import Rejected
 from tests.app.data_tools.link.test_starts import status
 from tests.app.data_tools.sql.conftest import Billing, Target, selected
 from tests.cli.running import running
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 
 class State(Enum):

@@ -21,7 +21,7 @@ from ropewalk.app.state_machine.followed_tables.messages import followed_tables
 from tests.app.data_tools.link.conftest import OUTBOX
 from tests.app.data_tools.link.rentals import APP
 from tests.app.data_tools.link.test_relay import wait_until_equal
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 SCHEMA, TABLES = "ropewalk_link_rentals", [*followed_tables(APP.code.tables).values()]
 FIRST_LINK = (Path(__file__).parent / "first_link.sql").read_text()

@@ -9,7 +9,7 @@ import msgspec
 import psycopg
 import pytest
 
-from benchmarks.data_copies import clone_folder
+from benchmarks.loads.data_copies import clone_folder
 from ropewalk import this_step
 from ropewalk.advice.measurement.postgresql import installed
 from ropewalk.app.data_tools.link.administration import resume
@@ -21,7 +21,7 @@ from ropewalk.errors import Failed, NotAccepted
 from ropewalk.storage.local.shared_memory import SharedMemory
 from tests.app.data_tools.link.conftest import OUTBOX
 from tests.app.data_tools.link.rentals import rentals
-from tests.waiting import until, until_sync
+from tests.support.waiting import until, until_sync
 
 
 def wait_until_equal(app, team, query="SELECT id, name FROM customer ORDER BY id"):

@@ -8,7 +8,7 @@ import pytest
 
 from ropewalk import App, Flow
 from tests.app.data_tools.link.conftest import OUTBOX
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.usefixtures("table_options")
 

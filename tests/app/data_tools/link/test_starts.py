@@ -8,7 +8,7 @@ import msgspec
 import psycopg
 import pytest
 
-from benchmarks.data_copies import clone_folder
+from benchmarks.loads.data_copies import clone_folder
 from ropewalk import App
 from ropewalk.app.data_tools.link.administration import freeze, install, read_status, remove, resume
 from ropewalk.app.data_tools.link.database import open_database
@@ -31,7 +31,7 @@ from tests.app.data_tools.link.conftest import OUTBOX
 from tests.app.data_tools.link.rentals import rentals
 from tests.app.data_tools.test_export import run
 from tests.cli.running import running
-from tests.waiting import until, until_sync
+from tests.support.waiting import until, until_sync
 
 MOVED = "tests.app.data_tools.link.rentals:MOVED"
 REWRITE = "ALTER TABLE customer ALTER name TYPE varchar(9) USING upper(name)"

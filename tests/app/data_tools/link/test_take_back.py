@@ -17,7 +17,7 @@ from ropewalk.errors import Rejected, RopewalkError
 from tests.app.data_tools.link.conftest import OUTBOX
 from tests.app.data_tools.link.rentals import rentals
 from tests.app.data_tools.link.test_starts import FREEZE, catch_up
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 DAY = timedelta(days=1)
 

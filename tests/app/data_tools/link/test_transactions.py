@@ -14,8 +14,8 @@ from ropewalk.errors import Failed
 from tests.app.data_tools.link.conftest import OUTBOX
 from tests.app.data_tools.link.rentals import rentals
 from tests.app.data_tools.link.test_relay import wait_for_calls, wait_until_equal
-from tests.dead_letters import listed_aside
-from tests.waiting import until_sync
+from tests.support.dead_letters import listed_aside
+from tests.support.waiting import until_sync
 
 INVALID_CALL = '{"name": "rent", "arguments": {}}'
 FILL = "INSERT INTO customer SELECT n, n FROM generate_series(10, 2109) n"

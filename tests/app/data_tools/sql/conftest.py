@@ -16,10 +16,10 @@ from ropewalk.app.data_tools.sql.postgresql import open_postgresql
 from ropewalk.app.data_tools.sql.sqlite import open_sqlite
 from ropewalk.cli_toolkit.client import open_command_client
 from ropewalk.runtime.service.operations import BYTES
-from tests import patient_httpx as httpx
 from tests.app.data_tools.test_export import run
 from tests.cli.running import running
 from tests.storage.postgresql.conftest import database  # noqa: F401
+from tests.support import patient_httpx as httpx
 
 
 def selected(statement, *session, with_zones=True, **options):

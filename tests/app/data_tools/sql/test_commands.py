@@ -10,13 +10,13 @@ from ropewalk.app.data_tools.sql.sqlite import open_sqlite
 from ropewalk.app.database.reports.client import SqlProcess
 from ropewalk.cli.main import main
 from ropewalk.errors import NotAccepted
-from tests import patient_httpx as httpx
 from tests.access.secured import access_folder
 from tests.app.data_tools.sql.billing import billing as new_app
 from tests.app.data_tools.test_export import run
 from tests.app.reports.test_limits import ENDLESS
 from tests.cli.running import running
-from tests.waiting import until
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until
 
 REPORT = "select memo, sum(amount) as total from Entry where amount < 0 group by 1"
 

@@ -22,7 +22,7 @@ from ropewalk.errors import NotAccepted
 from tests.app.data_tools.sql.billing import ODD_NAME
 from tests.app.data_tools.sql.conftest import Target
 from tests.app.data_tools.test_export import run
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 
 def amounts(target):

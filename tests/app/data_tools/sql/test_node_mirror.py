@@ -12,11 +12,11 @@ from ropewalk.cli.launch.nodes import words_of
 from ropewalk.cli.launch.serve import serve
 from ropewalk.errors import Rejected
 from ropewalk.host.ports import claim_ports
-from tests import patient_httpx as httpx
 from tests.app.data_tools.sql.billing import billing as new_app
 from tests.app.data_tools.test_export import run
 from tests.cli.running import ropewalk, running
-from tests.waiting import until_sync
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until_sync
 
 APPS = "tests.app.data_tools.sql.billing"
 

@@ -3,11 +3,11 @@
 import pytest
 
 from ropewalk.app.state_machine.execution.mirror_reports import mirror_findings
-from tests import patient_httpx as httpx
 from tests.app.data_tools.test_export import run
 from tests.cli.running import running
 from tests.soak.mirrors import Mirror
-from tests.waiting import until_sync
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until_sync
 
 
 def warnings_of(billing):

@@ -17,10 +17,10 @@ from ropewalk.systems.payments.ledger.ledger import Ledger
 from ropewalk.systems.payments.machine import PaymentsMachine
 from ropewalk.systems.payments.routes.ledger import LEDGER_OPERATIONS
 from ropewalk.systems.payments.tables import TABLES
-from tests import patient_httpx as httpx
 from tests.access.secured import access_folder
 from tests.app.data_tools.test_export import run
 from tests.cli.running import running
+from tests.support import patient_httpx as httpx
 
 TOTALS = "SELECT count(*), sum(amount_posted), (SELECT sum(debits_posted) FROM accounts) FROM transfers"
 

@@ -10,10 +10,10 @@ import pytest
 
 from ropewalk import App
 from ropewalk.errors import Rejected
-from tests import patient_httpx as httpx
 from tests.app.data_tools.sql.conftest import Target, selected
 from tests.app.data_tools.test_export import run
 from tests.cli.running import running
+from tests.support import patient_httpx as httpx
 
 
 @dataclass

@@ -10,7 +10,7 @@ import pytest
 from ropewalk.advice.measurement.postgresql import USER
 from tests.app.data_tools.sql.conftest import Target
 from tests.app.data_tools.test_export import run
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 ROWS = "SELECT account, number, amount FROM entry ORDER BY 1, 2"
 INSERT = "INSERT INTO entry (account, number) VALUES ('z', 1)"

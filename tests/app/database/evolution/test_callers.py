@@ -19,8 +19,8 @@ from ropewalk.host.background_loop import BackgroundLoop
 from ropewalk.http.application import Edge
 from ropewalk.http.problems import Problem
 from ropewalk.http.server import serving_application
-from tests import patient_httpx as httpx
 from tests.app.database.evolution.test_matrix import CENTS, data
+from tests.support import patient_httpx as httpx
 
 RENAME = Migration(1, "Fee", renamed={"x": "y"})
 

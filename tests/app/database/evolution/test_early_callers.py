@@ -23,7 +23,7 @@ from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.runtime.partition.test_leader import seconds_pass
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def first(item: int) -> str:

@@ -24,9 +24,9 @@ from ropewalk.http.application import Edge
 from ropewalk.http.server import serving_application
 from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
-from tests import patient_httpx as httpx
 from tests.app.database.evolution.test_matrix import data
-from tests.waiting import until
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until
 
 IDS = range(4)
 WORKER = Caller("key:worker", ("worker", "client"))

@@ -28,7 +28,7 @@ from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.app.database.evolution.test_callers import connected
 from tests.app.database.evolution.test_matrix import data
-from tests.waiting import until
+from tests.support.waiting import until
 
 IDS = range(8)
 

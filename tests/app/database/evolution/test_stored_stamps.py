@@ -8,7 +8,7 @@ import pytest
 from ropewalk.app import Migration
 from ropewalk.app.database.evolution.untyped_replies import check_prefix, prefix_in
 from tests.app.database.evolution.sample import WRITTEN_NS, clock_from, shop
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 
 def to_cents(amount: int):

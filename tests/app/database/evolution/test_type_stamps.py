@@ -20,9 +20,9 @@ from ropewalk.errors import Failed, Rejected
 from ropewalk.host.ports import claim_ports
 from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
-from tests import patient_httpx as httpx
 from tests.app.state_machine.deploys.test_deploys import AB, BA, by_name, taking, times_100, version
 from tests.runtime.partition.test_leader import seconds_pass
+from tests.support import patient_httpx as httpx
 
 pytestmark = pytest.mark.usefixtures("table_options")
 

@@ -7,14 +7,14 @@ import subprocess
 
 import pytest
 
-from benchmarks.commits import ROOT
+from benchmarks.harness.commits import ROOT
 from ropewalk.app import Migration
 from ropewalk.app.database.rows.definitions import StoredTable
 from ropewalk.app.database.store.keys import END
 from ropewalk.app.state_machine.deploys.earlier_rows import unconverted_fields
 from tests.app import generated_rows
 from tests.app.generated_rows import BOX, UNDECIDED, generated_app, migrated_machine
-from tests.requirements import require_release
+from tests.harness.requirements import require_release
 
 COMMITS = {"0.3.0": "4a3177f0", "0.4.0": "3ca85b60"}
 

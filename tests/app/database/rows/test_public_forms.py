@@ -6,12 +6,12 @@ from typing import Annotated
 import pytest
 from pydantic import BaseModel, BeforeValidator, PlainSerializer, field_serializer
 
-from benchmarks.commits import CHECKOUT, LAST_RELEASE
+from benchmarks.harness.commits import CHECKOUT, LAST_RELEASE
 from ropewalk import Refuse
 from ropewalk.errors import Rejected
 from tests.app.database.rows.test_encoded import ENCRYPTED, clinic, decrypt, deterministic, encrypt, logged, model
 from tests.cli.running import ropewalk
-from tests.requirements import require_release
+from tests.harness.requirements import require_release
 
 SIZE, QUESTION = 2**32, '`x` of Row hides its value.*`Encoded`.*when_used="json"'
 

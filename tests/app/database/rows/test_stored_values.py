@@ -29,7 +29,7 @@ from ropewalk.events.webhooks import limits as webhook_limits
 from ropewalk.events.webhooks import with_webhooks
 from tests.events.webhooks.receiver import answer, receiving
 from tests.events.webhooks.shop import Shop
-from tests.waiting import until
+from tests.support.waiting import until
 
 SECRET = "pancreatic carcinoma"
 CIPHER = Encoded(lambda plain: os.urandom(4) + base64.b16encode(plain), lambda stored: base64.b16decode(stored[4:]))

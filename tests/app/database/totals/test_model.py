@@ -32,7 +32,7 @@ from tests.app.database.totals.sales import CUSTOMERS, DAYS, STATES, Order, sale
 from tests.app.state_machine.repairs.store import administer
 from tests.app.state_machine.spanning_commands.test_split import at_rest
 from tests.runtime.partition.test_leader import seconds_pass
-from tests.waiting import until
+from tests.support.waiting import until
 
 IDS = range(30)
 ACTIONS = {"put": 20, "price": 8, "move": 8, "delete": 4, "expire": 3, "lapse": 1, "cascade": 1, "refuse": 1}

@@ -24,8 +24,8 @@ from tests.app.database.transactions.test_cancelled_timers import (
 from tests.console.consoles import consoled
 from tests.console.test_failed_work import act, button
 from tests.coordination.jobs.test_operating import command
-from tests.dead_letters import listed_aside
-from tests.waiting import until
+from tests.support.dead_letters import listed_aside
+from tests.support.waiting import until
 
 
 def marking():

@@ -20,8 +20,8 @@ from ropewalk.app.state_machine.failed_calls import enqueued_in
 from ropewalk.core.mailbox import Discard, Retry
 from ropewalk.http.builtin_routes.dead_letter_routes import RetryAside, retry_aside
 from tests.app.state_machine.spanning_commands.test_split import stored, succeed
-from tests.dead_letters import listed_aside
-from tests.waiting import until
+from tests.support.dead_letters import listed_aside
+from tests.support.waiting import until
 
 START = datetime(2027, 1, 1, tzinfo=UTC)
 DAY_S = 86_400

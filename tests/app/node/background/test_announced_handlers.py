@@ -10,7 +10,7 @@ from ropewalk.app.callables.calls.event_handlers import AnnouncedHandler, handle
 from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.runtime.partition.test_leader import seconds_pass
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def release(name, seen, **handlers):

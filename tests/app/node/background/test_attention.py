@@ -23,7 +23,7 @@ from ropewalk.testing.workloads.travel_services import Close, Stock, Trip, trave
 from tests.runtime.cluster.test_placement import virtual
 from tests.runtime.replicas.test_replicas import passed
 from tests.runtime.served import counters
-from tests.splitting import begin_split
+from tests.support.splitting import begin_split
 
 
 @dataclass

@@ -44,9 +44,9 @@ from tests.app.state_machine.spanning_commands.club import delay_mail
 from tests.cli.running import running
 from tests.events.webhooks.shop import Pay
 from tests.runtime.partition.test_leader import seconds_pass
-from tests.splitting import split
 from tests.storage.nats.conftest import one_server  # noqa: F401 - a fixture
-from tests.waiting import Wait, until
+from tests.support.splitting import split
+from tests.support.waiting import Wait, until
 
 CUSTOMERS = [f"customer-{number}" for number in range(8)]
 FUNCTIONS = ["thank", "post", "offer"]

@@ -19,7 +19,7 @@ from ropewalk.events.positions import Positions
 from ropewalk.http.builtin_routes.event_routes import EventView
 from tests.access.secured import secured
 from tests.app.teams import billing_app, orders_app, placed_with, served
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.anyio
 

@@ -17,7 +17,7 @@ from ropewalk.app.testing import AppTest, PublishedEvent
 from ropewalk.core.mailbox import Discard, Retry
 from ropewalk.events.kafka import KafkaTopic
 from tests.app.teams import orders_app, served
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 @dataclass

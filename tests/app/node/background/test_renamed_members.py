@@ -18,7 +18,7 @@ from ropewalk.events.kafka import KafkaTopic
 from ropewalk.events.positions import Positions
 from ropewalk.http.builtin_routes.event_routes import EventView
 from tests.app.teams import billing_app, orders_app, placed_with, served
-from tests.waiting import until
+from tests.support.waiting import until
 
 TIPPED, RENAMED, PLAIN = {"euros": 10, "tip": 5}, {"euros": 10, "gratuity": 5}, {"euros": 10}
 TOPIC = KafkaTopic("sales", "127.0.0.1:1")

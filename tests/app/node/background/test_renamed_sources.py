@@ -5,7 +5,7 @@ import pytest
 from ropewalk.app import AppUsageError
 from ropewalk.events.positions import Positions
 from tests.app.teams import billing_app, orders_app, placed_with, served
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.anyio
 

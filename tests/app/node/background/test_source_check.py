@@ -13,8 +13,8 @@ from ropewalk.systems.logistics.service import logistics
 from ropewalk.systems.payments.service import payments
 from tests.access.secured import secured
 from tests.runtime.served import client_of, counters
+from tests.support.waiting import until
 from tests.systems.logistics.shipments.events import document, event
-from tests.waiting import until
 
 pytestmark = pytest.mark.anyio
 

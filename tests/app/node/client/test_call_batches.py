@@ -20,10 +20,10 @@ from ropewalk.http.responses import AT_ONCE
 from ropewalk.http.server import serving_application
 from ropewalk.runtime.node.node import open_node
 from ropewalk.storage.local.shared_memory import SharedMemory
-from tests import patient_httpx as httpx
 from tests.access.secured import secured
 from tests.access.test_apps import credits
 from tests.app.bank import bank
+from tests.support import patient_httpx as httpx
 
 COMMANDS, QUERIES = "/commands/-/batch", "/queries/-/batch"
 

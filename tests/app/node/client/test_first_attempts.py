@@ -38,8 +38,8 @@ from tests.app.embedding.test_running import in_fork, refusing_bank
 from tests.app.node.client.test_call_batches import Watched
 from tests.cli.running import ROOT
 from tests.linearizable.lone_clients import count_endings
-from tests.spans import collected
-from tests.waiting import until, until_sync
+from tests.support.spans import collected
+from tests.support.waiting import until, until_sync
 
 WAYS = {
     "thread": lambda function, *arguments: function.call_sync(*arguments),

@@ -10,17 +10,17 @@ from itertools import count
 
 import pytest
 
-from benchmarks import commits
+from benchmarks.harness import commits
 from ropewalk.cli.launch.launcher import node_engine
 from ropewalk.core.release_skew import RELEASE
 from ropewalk.host.ports import claim_ports
 from ropewalk.storage.nats.local_servers import LocalServers, Ports
-from tests import patient_httpx as httpx
 from tests.app.node.client import last_release_reader as reader
 from tests.cli.running import ROOT
+from tests.harness.requirements import require_release
 from tests.linearizable.deployments import OldServer
-from tests.requirements import require_release
-from tests.waiting import until
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until
 
 APP = f"{reader.__name__}:app"
 WAYS = ["local reads", "frames"]

@@ -20,13 +20,13 @@ from ropewalk.http.clients.transport import HttpRequest, service_at
 from ropewalk.http.clients.worker_identity import WORKER, WorkerId
 from ropewalk.http.server import serving_application
 from ropewalk.net.resilience.deadlines import deadline_in
-from tests import patient_httpx as httpx
 from tests.access.secured import access_folder, bearer, trusting
 from tests.app.state_machine.spanning_commands.test_count import visits
 from tests.cli.running import ropewalk, running
 from tests.cli.test_workers import _wait_ended, _workers
 from tests.http.test_real_proxies import is_up
-from tests.waiting import until, until_sync
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until, until_sync
 
 SERVE = "serve", "tests.app.state_machine.spanning_commands.test_count:app", "--workers=3", "--partitions=3"
 KEYS = [f"k{number}" for number in range(48)]

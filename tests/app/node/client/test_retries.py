@@ -14,7 +14,7 @@ from ropewalk.http.clients.transport import HttpRequest, error_of
 from ropewalk.net.resilience.client import Client
 from ropewalk.net.resilience.outcomes import ForeignAnswer
 from ropewalk.testing.virtual_time import run_virtual
-from tests import patient_httpx as httpx
+from tests.support import patient_httpx as httpx
 
 
 def response(status, retry_after=None, **problem):

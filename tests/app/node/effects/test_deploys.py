@@ -14,7 +14,7 @@ from ropewalk.errors import Rejected
 from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
 from tests.app.node.effects.journals import operate, settle, view, virtual_node
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def release(**options):

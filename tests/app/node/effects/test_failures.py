@@ -12,7 +12,7 @@ from ropewalk.coordination.workflows.state import State, What
 from ropewalk.errors import Failed, Rejected
 from ropewalk.testing.virtual_time import run_virtual
 from tests.app.node.effects.journals import discard_incidents, operate, settle, view, virtual_node
-from tests.waiting import Wait
+from tests.support.waiting import Wait
 
 both_forms = pytest.mark.parametrize("as_job", [False, True])
 

@@ -14,7 +14,7 @@ from ropewalk.coordination.jobs.messages import ListQueues, QueueView, SplitQueu
 from ropewalk.coordination.workflows.state import KeyHistory, What
 from ropewalk.testing.virtual_time import run_virtual
 from tests.app.node.effects.journals import operate, settle, state_of, virtual_node
-from tests.waiting import Wait
+from tests.support.waiting import Wait
 
 
 def shop(*, as_job=False, **options):

@@ -30,7 +30,7 @@ from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.app.database.transactions.test_cancelled_timers import load_sample
 from tests.app.node.effects.journals import settle
 from tests.runtime.replicas.test_replicas import passed
-from tests.waiting import until
+from tests.support.waiting import until
 
 DAY_NS = 86_400 * 10**9
 

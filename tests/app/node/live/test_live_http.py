@@ -19,12 +19,12 @@ from ropewalk.host.ports import claim_ports
 from ropewalk.http import serving
 from ropewalk.http.application import Edge
 from ropewalk.storage.local.shared_memory import SharedMemory
-from tests import patient_httpx as httpx
 from tests.access.secured import access_folder, bearer, problem, secured
 from tests.access.test_apps import credits
 from tests.app.bank import bank
 from tests.app.embedding.test_workers import start
 from tests.app.node.live.test_live import store
+from tests.support import patient_httpx as httpx
 
 LIVE = {"accept": "text/event-stream"}
 

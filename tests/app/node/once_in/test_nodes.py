@@ -17,11 +17,11 @@ from ropewalk.app.errors import AppUsageError
 from ropewalk.errors import Failed
 from ropewalk.host.ports import claim_ports
 from ropewalk.storage.local.shared_memory import SharedMemory
-from tests import patient_httpx as httpx
 from tests.app.node.once_in import killed
 from tests.app.node.once_in.conftest import COMMITS, sales, sell, sell_once
 from tests.cli.running import ROOT, ropewalk, running
-from tests.waiting import until_sync
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until_sync
 
 KILLED = f"{killed.__name__}:app"
 

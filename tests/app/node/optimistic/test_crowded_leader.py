@@ -12,7 +12,7 @@ from ropewalk.runtime.partition.relief import CROWD, LeaderRelief
 from ropewalk.storage.local.shared_memory import SharedMemory
 from tests.app.node.router.routed import HERE
 from tests.linearizable.callers import patiently, send
-from tests.waiting import Wait
+from tests.support.waiting import Wait
 
 
 def app_on(node):

@@ -11,8 +11,8 @@ from fastapi import FastAPI
 from ropewalk import App
 from ropewalk.observability.metrics import APP_ATTEMPTS
 from ropewalk.storage.local.shared_memory import SharedMemory
-from tests import patient_httpx as httpx
-from tests.waiting import Wait
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import Wait
 
 CALLS = 24
 

@@ -19,9 +19,9 @@ from ropewalk.advice.measurement.postgresql import USER, installed, server
 from ropewalk.app.node.optimistic.followers import FollowerPartition
 from ropewalk.observability.metrics import APP_ATTEMPTS
 from tests.access.secured import secured
-from tests.relay import relaying
 from tests.storage.postgresql.conftest import Server, running_server
-from tests.waiting import Wait, until
+from tests.support.relay import relaying
+from tests.support.waiting import Wait, until
 
 TENANTS = "ab"
 CALLERS = 4

@@ -33,7 +33,7 @@ from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.app.node.optimistic.simulation import SentCall, encoded_call, submit
 from tests.runtime.cluster.test_placement import Nodes
 from tests.runtime.replicas.test_replicas import passed
-from tests.spans import collected
+from tests.support.spans import collected
 
 CALLS = 40
 NUMBERS = count(1)

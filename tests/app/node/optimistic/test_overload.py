@@ -17,10 +17,10 @@ from ropewalk.runtime.calls.dispatch import Dispatch
 from ropewalk.runtime.service.handles import Answers
 from ropewalk.storage.local.shared_memory import CommonLog, MemoryRpcTransport
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
-from tests import patient_httpx as httpx
 from tests.app.node.optimistic.test_followers import add, cluster, outcomes, requests_of, stamp, together, warm_up
 from tests.http.test_direct_commands import Counted
 from tests.runtime.replicas.test_replicas import passed
+from tests.support import patient_httpx as httpx
 
 CROWD = 1_024
 WINDOW = 288

@@ -19,9 +19,9 @@ import pytest
 from ropewalk.access import create_access_folders
 from tests.app.node.optimistic import bank
 from tests.cli.running import ropewalk, running
-from tests.local_key import AS_OPERATOR
 from tests.soak import nodes
-from tests.waiting import Wait
+from tests.support.local_key import AS_OPERATOR
+from tests.support.waiting import Wait
 
 ACCOUNTS = 600
 APP = "tests.app.node.optimistic.bank:app"

@@ -16,7 +16,7 @@ from ropewalk.runtime.cluster.rollout import RESUME_AFTER_S
 from tests.app.state_machine.deploys import test_overlapping_deploys
 from tests.app.state_machine.deploys.test_overlapping_deploys import fleet, on_a_fleet  # noqa: F401
 from tests.runtime.partition.test_leader import seconds_pass
-from tests.waiting import until
+from tests.support.waiting import until
 
 ROWS = 1_000
 

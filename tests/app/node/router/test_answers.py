@@ -6,7 +6,7 @@ import re
 import pytest
 
 from tests.app.node.router.routed import client_of, request, routed
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.anyio
 

@@ -9,7 +9,7 @@ import pytest
 from ropewalk.app.node.router.server import open_router
 from tests.app.node.router.routed import HERE, client_of, request, routed
 from tests.cli.running import running
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.anyio
 

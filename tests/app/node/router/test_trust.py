@@ -7,11 +7,11 @@ import pytest
 from ropewalk.access import AccessFolder, certify
 from ropewalk.app.node.router.server import open_router
 from ropewalk.errors import Rejected
-from tests import patient_httpx as httpx
 from tests.access.secured import access_folder, bearer, trusting
 from tests.app.node.router.routed import HERE, request, routed
 from tests.core.test_release_skew import TOO_OLD
 from tests.http.test_connections import Client
+from tests.support import patient_httpx as httpx
 
 pytestmark = pytest.mark.anyio
 

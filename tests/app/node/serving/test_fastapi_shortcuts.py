@@ -18,8 +18,8 @@ from ropewalk import App, Refuse
 from ropewalk.access import Caller
 from ropewalk.app.node.serving import fastapi_shortcuts
 from ropewalk.app.node.serving.url_arguments import parameters_in
-from tests import patient_httpx as httpx
-from tests.requirements import skip_as_impossible
+from tests.harness.requirements import skip_as_impossible
+from tests.support import patient_httpx as httpx
 
 app = App("till")
 

@@ -8,8 +8,8 @@ from pydantic import AliasChoices, BaseModel, Field
 
 from ropewalk import Refuse
 from ropewalk.http.application import Edge, document_of
-from tests import patient_httpx as httpx
 from tests.app.bank import KINDS, bank, row_type
+from tests.support import patient_httpx as httpx
 
 
 def test_commands_queries_and_refusals_answer_as_for_a_service():

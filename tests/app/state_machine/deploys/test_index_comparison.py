@@ -26,7 +26,7 @@ from tests.app.node.optimistic.simulation import encoded_call
 from tests.app.state_machine.deploys.test_deploys import machine_of, version
 from tests.runtime.cluster.test_placement import Nodes
 from tests.runtime.replicas.test_replicas import passed
-from tests.waiting import until, until_sync
+from tests.support.waiting import until, until_sync
 
 MODELS = """
 from dataclasses import dataclass

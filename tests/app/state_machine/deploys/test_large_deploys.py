@@ -29,7 +29,7 @@ from tests.app.database.evolution.test_convert import converting
 from tests.app.database.evolution.test_matrix import data
 from tests.app.database.evolution.test_migrations import migrating
 from tests.app.state_machine.spanning_commands.test_copies import reader_of
-from tests.waiting import pause_thread
+from tests.support.waiting import pause_thread
 
 ROWS = 300
 STATE = Enum("State", ["OPEN"])

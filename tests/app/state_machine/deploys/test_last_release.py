@@ -6,9 +6,9 @@ import subprocess
 
 import pytest
 
-from benchmarks.commits import LAST_RELEASE
+from benchmarks.harness.commits import LAST_RELEASE
 from tests.app.state_machine.deploys import library
-from tests.requirements import require_release
+from tests.harness.requirements import require_release
 
 
 @pytest.mark.second_tier

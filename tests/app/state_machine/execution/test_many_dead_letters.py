@@ -17,12 +17,12 @@ from ropewalk.runtime.partition import purge
 from ropewalk.runtime.replicas.repartition import split
 from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.storage.local.sqlite import open_folder
-from tests import patient_httpx as httpx
-from tests.dead_letters import listed_aside
 from tests.runtime.backups.test_backup import restored
 from tests.runtime.calls.test_absent_replicas import with_empty_node
 from tests.runtime.cluster.test_placement import virtual
-from tests.waiting import until
+from tests.support import patient_httpx as httpx
+from tests.support.dead_letters import listed_aside
+from tests.support.waiting import until
 
 SAMPLE = Path(__file__).parents[2] / "stored" / "dead-letters.zlib"
 """A backup, compressed, after `fail_all` and a snapshot."""

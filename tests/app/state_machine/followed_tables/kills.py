@@ -28,11 +28,11 @@ from ropewalk.advice.measurement.postgresql import USER, installed, server
 from ropewalk.host.ports import claim_ports
 from ropewalk.host.system import end_with_parent
 from ropewalk.storage.nats.local_servers import LocalServers, Ports
-from tests import patient_httpx as httpx
 from tests.app.state_machine.followed_tables.ledger import APP, CHECKED_ACCOUNTS
 from tests.cli.running import ropewalk, running
 from tests.storage.postgresql.conftest import running_server
-from tests.waiting import until_sync
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until_sync
 
 CODE, AUDIT, SHIP = (
     "tests.app.state_machine.followed_tables.served_ledger:APP",

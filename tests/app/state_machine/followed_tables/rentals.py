@@ -12,7 +12,7 @@ from ropewalk.app.data_tools.link import start_checks
 from ropewalk.app.data_tools.link.receiver import LinkReceiver
 from ropewalk.app.node.background.event_delivery import wait_for_inbox
 from ropewalk.app.state_machine.followed_tables.messages import LinkedCall, RowDeletion, RowUpsert
-from tests.dead_letters import listed_aside
+from tests.support.dead_letters import listed_aside
 
 
 @dataclass

@@ -15,8 +15,8 @@ from ropewalk.app.state_machine.followed_tables.messages import InvalidEntry, Li
 from ropewalk.http.builtin_routes.dead_letter_routes import Retried, RetryAside, retry_aside
 from ropewalk.runtime.service.online_split import SPLITTER, SplitRequest
 from tests.app.state_machine.followed_tables.rentals import Relay, call, delete, linked, put, raw, rentals
-from tests.dead_letters import listed_aside
-from tests.waiting import until
+from tests.support.dead_letters import listed_aside
+from tests.support.waiting import until
 
 
 def visits(numbers):

@@ -20,13 +20,13 @@ from ropewalk.http.builtin_routes.dead_letter_routes import RetryAside, retry_as
 from ropewalk.http.server import serving
 from ropewalk.runtime.backups.restore import read_backup, restore
 from ropewalk.storage.local.memory import MemoryEngine
-from tests import patient_httpx as httpx
 from tests.app.data_tools.sql.conftest import Target
 from tests.app.data_tools.test_export import run
 from tests.app.state_machine.followed_tables.kills import run_seed
 from tests.app.state_machine.followed_tables.rentals import delete, linked, put, rentals
 from tests.cli.running import running
-from tests.waiting import until
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until
 
 SAMPLE = Path(__file__).parents[2] / "stored" / "linked.backup"
 

@@ -22,7 +22,7 @@ from ropewalk.testing.simulation.concurrent_calls import run_concurrently
 from ropewalk.testing.simulation.user_app import run_app
 from ropewalk.testing.verdict import SUCCEEDED, Passed
 from tests.app.state_machine.followed_tables.rentals import Customer, Rental, call, delete, linked, put, rentals
-from tests.waiting import until
+from tests.support.waiting import until
 
 LAYOUTS = pytest.mark.parametrize(
     ("partitions", "options"), [(1, {}), (3, {"history": timedelta(1)}), (3, {"replicated": True})]

@@ -25,7 +25,7 @@ from ropewalk.runtime.service.online_split import SPLITTER, SplitRequest
 from ropewalk.storage.local.memory import MemoryEngine
 from tests.app.state_machine.followed_tables.ledger import ledger
 from tests.app.state_machine.followed_tables.rentals import call, linked, put, raw, rentals
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.anyio
 

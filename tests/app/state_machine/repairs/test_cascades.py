@@ -11,7 +11,7 @@ from ropewalk.app.state_machine.repairs import previews
 from ropewalk.app.state_machine.repairs.plan import RepairPlan
 from ropewalk.host.suspendable import wait_on_loop
 from tests.app.state_machine.repairs.store import Invoice, codes, play
-from tests.splitting import split
+from tests.support.splitting import split
 
 
 @pytest.fixture(autouse=True)

@@ -12,9 +12,9 @@ from click.testing import CliRunner
 from ropewalk.app.data_tools.cli import repair_command
 from ropewalk.app.state_machine.repairs.messages import ApplyStep, PreviewRows
 from ropewalk.cli.main import main
-from tests import patient_httpx as httpx
 from tests.app.state_machine.repairs.store import DUE, Invoice, store
 from tests.cli.running import running
+from tests.support import patient_httpx as httpx
 
 DOUBLE = (
     "repair",

@@ -10,9 +10,9 @@ from click.testing import CliRunner
 from ropewalk import App, Flow
 from ropewalk.app import Migration
 from ropewalk.cli.main import main
-from tests import patient_httpx as httpx
 from tests.cli.running import running
-from tests.waiting import until_sync
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until_sync
 
 
 def shop(amount, kind, secret, migrations=()):

@@ -13,7 +13,7 @@ from ropewalk.app.database.store.schema import Schema
 from ropewalk.app.state_machine.deploys.migrations import reconciled
 from ropewalk.app.state_machine.spanning_commands.agreement import needed_schema
 from ropewalk.runtime.partition import outbox_sender
-from tests.waiting import pause_up_to, until
+from tests.support.waiting import pause_up_to, until
 
 NAMES = [f"user-{number}" for number in range(8)]
 TOTAL = 100 * len(NAMES)

@@ -17,7 +17,7 @@ from ropewalk.app.state_machine.machine import AppMachine
 from ropewalk.app.state_machine.spanning_locks.lock_table import stored_locks
 from ropewalk.core.machine import Request
 from ropewalk.testing.virtual_time import run_virtual
-from tests.waiting import until
+from tests.support.waiting import until
 
 NAMES = [f"customer-{number}" for number in range(12)]
 

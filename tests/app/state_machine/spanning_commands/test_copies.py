@@ -21,7 +21,7 @@ from tests.app.data_tools.test_export import run
 from tests.app.state_machine.spanning_commands import club
 from tests.app.state_machine.spanning_commands.club import NAMES, TOTAL
 from tests.app.state_machine.spanning_commands.test_split import CLUB, at_rest, succeed
-from tests.waiting import pause_up_to, until
+from tests.support.waiting import pause_up_to, until
 
 
 def reader_of(node, cut=None):

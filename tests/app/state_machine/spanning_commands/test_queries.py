@@ -33,7 +33,7 @@ from ropewalk.storage.local.shared_memory import MemoryRpcTransport, SharedMemor
 from ropewalk.storage.ports.read_levels import ANY_STALENESS, STRONG, AtLeast
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.runtime.replicas.test_replicas import passed
-from tests.waiting import until
+from tests.support.waiting import until
 
 LAYOUTS = ["process", "workers", "cluster"]
 A, B, C, D = IDS = [next(id_ for id_ in count() if owner_of(encode_key(id_), 4) == number) for number in range(4)]

@@ -32,11 +32,11 @@ from ropewalk.runtime.replicas.topology import TopologyView
 from ropewalk.storage.local.memory import MemoryEngine, MemoryLog
 from ropewalk.storage.local.shared_memory import MemoryRpcTransport, SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
-from tests import patient_httpx as httpx
 from tests.http.test_direct_commands import Counted
 from tests.http.test_direct_queries import Server
 from tests.runtime.replicas.test_replicas import passed
-from tests.splitting import split
+from tests.support import patient_httpx as httpx
+from tests.support.splitting import split
 
 IDS = range(12)
 SEED = 1

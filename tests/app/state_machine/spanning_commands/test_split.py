@@ -12,7 +12,7 @@ from ropewalk.storage.transfer.backup_format import read_frames
 from tests.app.data_tools.test_export import run
 from tests.app.state_machine.spanning_commands import club
 from tests.app.state_machine.spanning_commands.club import NAMES, TOTAL
-from tests.waiting import until
+from tests.support.waiting import until
 
 CLUB = "tests.app.state_machine.spanning_commands.club:app"
 

@@ -18,8 +18,8 @@ from tests.app.state_machine.spanning_commands.club import NAMES
 from tests.app.state_machine.spanning_commands.test_copies import advance
 from tests.runtime.cluster.test_placement import virtual
 from tests.runtime.partition.test_leader import seconds_pass
-from tests.splitting import begin_split, split, wait_for_split
-from tests.waiting import until
+from tests.support.splitting import begin_split, split, wait_for_split
+from tests.support.waiting import until
 
 app = App("shop")
 rows = app.table(Row)

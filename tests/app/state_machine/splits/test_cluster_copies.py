@@ -19,7 +19,7 @@ from tests.runtime.archive.test_archive import Bucket, audited, restored
 from tests.runtime.cluster.test_growth import in_memory, visit_all
 from tests.runtime.cluster.test_placement import cluster
 from tests.runtime.replicas.test_replicas import passed
-from tests.splitting import begin_split, split, wait_for_split
+from tests.support.splitting import begin_split, split, wait_for_split
 
 
 async def backed_up(node):

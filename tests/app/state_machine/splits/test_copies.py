@@ -33,8 +33,8 @@ from tests.app.state_machine.spanning_commands import club
 from tests.app.state_machine.spanning_commands.club import NAMES, TOTAL
 from tests.app.state_machine.spanning_commands.test_copies import advance
 from tests.app.state_machine.spanning_commands.test_split import CLUB, at_rest, succeed
-from tests.splitting import begin_split, split, wait_for_split
-from tests.waiting import until
+from tests.support.splitting import begin_split, split, wait_for_split
+from tests.support.waiting import until
 
 
 @asynccontextmanager

@@ -14,11 +14,11 @@ from ropewalk.http.server import serving
 from ropewalk.replication.caches.changes import Cached, GetChanges, changes_offer
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.storage.views.port import View
-from tests import patient_httpx as httpx
 from tests.events.webhooks.receiver import receiving
 from tests.runtime.service.test_handles import Add
-from tests.splitting import split
-from tests.waiting import Wait, pause_up_to, until
+from tests.support import patient_httpx as httpx
+from tests.support.splitting import split
+from tests.support.waiting import Wait, pause_up_to, until
 
 KEYS = [f"key-{number}" for number in range(16)]
 EXPECTED = {key: [1, 2, 3, 4] for key in KEYS}

@@ -12,9 +12,9 @@ from click.testing import CliRunner
 
 from ropewalk.cli.main import main
 from ropewalk.systems.clinical.cli import import_uploads
-from tests import patient_httpx as httpx
 from tests.cli.answering import serving
 from tests.cli.running import running
+from tests.support import patient_httpx as httpx
 
 PATIENT = {"resourceType": "Patient", "id": "1"}
 

@@ -4,8 +4,8 @@ from collections import Counter
 from itertools import count
 from pathlib import Path
 
-from tests import patient_httpx as httpx
 from tests.cli.running import Running, load_until_killed, running
+from tests.support import patient_httpx as httpx
 
 TOGETHER = 5
 

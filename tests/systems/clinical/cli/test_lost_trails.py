@@ -3,9 +3,9 @@
 import pytest
 
 from ropewalk import open_engine
+from tests.support.waiting import until
 from tests.systems.clinical.cli.test_remote import run
 from tests.systems.clinical.sites import open_site, patient
-from tests.waiting import until
 
 pytestmark = pytest.mark.anyio
 

@@ -4,9 +4,9 @@ import json
 
 import pytest
 
+from tests.support.waiting import until
 from tests.systems.clinical.cli.test_remote import run
 from tests.systems.clinical.sites import open_site, patient
-from tests.waiting import until
 
 pytestmark = pytest.mark.anyio
 

@@ -1,8 +1,8 @@
 """Subscriptions to write, and waits for their effects."""
 
 from tests.events.webhooks.receiver import Receiver
+from tests.support.waiting import until
 from tests.systems.clinical.sites import Json, Site
-from tests.waiting import until
 
 SECRET = "Bearer ward-secret"
 WHO = {"Ropewalk_Who": "Practitioner/17"}

@@ -10,11 +10,11 @@ import pytest
 
 from tests.cli.running import running
 from tests.events.webhooks.receiver import CLOSED, TAKEN, Got, answer, receiving
+from tests.support.waiting import until
 from tests.systems.clinical.sites import Json, Site, consent, observation, open_site
 from tests.systems.clinical.subscriptions.hooks import WHO, subscription
 from tests.systems.clinical.test_sites import switched
 from tests.systems.clinical.test_strong import caught_up
-from tests.waiting import until
 
 pytestmark = pytest.mark.anyio
 

@@ -22,13 +22,13 @@ from ropewalk.systems.clinical.subscriptions.registry import (
     registry_service,
 )
 from tests.events.webhooks.receiver import TAKEN, Got, answer, receiving
+from tests.support.waiting import until
 from tests.systems.clinical.sites import WAIT, Json, consent, observation, open_site, patient
 from tests.systems.clinical.subscriptions.hooks import SECRET, WHO, backported, ids_until, subscription, with_status
 from tests.systems.clinical.test_arrivals import FORGETFUL, expire_feed
 from tests.systems.clinical.test_several_nodes import drain
 from tests.systems.clinical.test_sites import switched
 from tests.systems.clinical.test_strong import caught_up
-from tests.waiting import until
 
 pytestmark = pytest.mark.anyio
 

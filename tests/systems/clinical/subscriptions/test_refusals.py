@@ -8,11 +8,11 @@ import pytest
 from ropewalk.storage.urls import open_engine
 from ropewalk.systems.clinical.fhir.validation import check
 from tests.events.webhooks.receiver import TAKEN, Got, answer, receiving
+from tests.support.waiting import until
 from tests.systems.clinical.sites import observation, open_site
 from tests.systems.clinical.subscriptions.hooks import ids_until, subscription, with_status
 from tests.systems.clinical.test_arrivals import FORGETFUL, expire_feed
 from tests.systems.clinical.test_large_files import upload
-from tests.waiting import until
 
 pytestmark = pytest.mark.anyio
 

@@ -12,9 +12,9 @@ from ropewalk.systems.commerce.catalogue import importer
 from ropewalk.systems.commerce.catalogue.importer import import_once
 from ropewalk.systems.commerce.catalogue.limits import BATCH_ROWS, VARIANTS_MAX
 from ropewalk.systems.commerce.service import commerce
-from tests import patient_httpx as httpx
-from tests.attention import ignored_notices
 from tests.runtime.served import client_of, problem
+from tests.support import patient_httpx as httpx
+from tests.support.attention import ignored_notices
 
 FILE = """\
 Handle,Title,Vendor,Tags,Status,Option1 Name,Option1 Value,Variant SKU,Variant Price,Variant Inventory Qty,Image Src,\

@@ -12,9 +12,9 @@ from ropewalk.systems.commerce.catalogue.bulk_requests import BulkWriter
 from ropewalk.systems.commerce.catalogue.limits import BATCH_ROWS
 from ropewalk.systems.commerce.catalogue.messages import GetProduct, Product
 from ropewalk.systems.commerce.service import commerce_with
-from tests.stored import replay
+from tests.support.stored import replay
+from tests.support.waiting import Wait
 from tests.systems.commerce.catalogue.imports import Merchant, errors, run
-from tests.waiting import Wait
 
 POLICY = ",Variant Inventory Tracker,Variant Inventory Policy"
 

@@ -8,8 +8,8 @@ import pytest
 
 from ropewalk.systems.commerce.catalogue.messages import ProductRows, PutProducts, VariantRow
 from ropewalk.systems.commerce.service import commerce
-from tests import patient_httpx as httpx
 from tests.runtime.served import client_of, problem
+from tests.support import patient_httpx as httpx
 
 
 def with_shop(check: Callable[[httpx.AsyncClient], Awaitable[None]], *, products: int = 3) -> None:

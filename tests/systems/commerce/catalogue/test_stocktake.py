@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from ropewalk.systems.commerce.catalogue import unsent
+from tests.support.waiting import pause_up_to
 from tests.systems.commerce.catalogue.imports import Merchant, errors, run
 from tests.systems.commerce.checkout.shops import begin, open_shop, paying
-from tests.waiting import pause_up_to
 
 NAMES = "Handle,Option1 Value,SKU"
 STATES = f"{NAMES},Location,Unavailable (not editable),Committed (not editable),On hand (current),On hand (new)"

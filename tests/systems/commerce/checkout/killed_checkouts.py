@@ -12,8 +12,8 @@ from ropewalk.coordination.sagas.client import sagas, wait_saga
 from ropewalk.http.application import edge_of
 from ropewalk.runtime.node.node import Node
 from ropewalk.systems.commerce.service import commerce
-from tests import patient_httpx as httpx
-from tests.killed import Story, die_at_each_record
+from tests.support import patient_httpx as httpx
+from tests.support.killed import Story, die_at_each_record
 from tests.systems.commerce.checkout.shops import lines, open_shop, paying, shipping
 
 os.environ["SIMULATION_SECRET"] = "s3cret"

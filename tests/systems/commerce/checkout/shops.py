@@ -6,8 +6,8 @@ from typing import Any
 from uuid import uuid4
 
 from ropewalk.systems.commerce.service import commerce
-from tests import patient_httpx as httpx
 from tests.runtime.served import client_of
+from tests.support import patient_httpx as httpx
 
 SHOP: Mapping[str, Any] = {
     "agents": ["localhost", "127.0.0.1"],

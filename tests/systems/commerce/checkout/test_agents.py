@@ -6,12 +6,12 @@ import pytest
 
 from ropewalk.systems.commerce.checkout.profile import introduce, profile_of, shop_profile
 from ropewalk.systems.commerce.service import commerce
-from tests.attention import findings
 from tests.cli.answering import BEHIND_A_PROXY
 from tests.runtime.served import client_of
+from tests.support.attention import findings
+from tests.support.waiting import until
 from tests.systems.commerce.checkout.listening import listening_agent
 from tests.systems.commerce.checkout.shops import SHOP, lines, open_shop, paying, shipping
-from tests.waiting import until
 
 
 @pytest.mark.parametrize(

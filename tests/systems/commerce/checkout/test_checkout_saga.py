@@ -17,10 +17,10 @@ from ropewalk.host.system import now_ns
 from ropewalk.http.server import serving
 from ropewalk.systems.commerce.checkout import payments, sessions
 from ropewalk.systems.commerce.service import commerce, commerce_with
-from tests import patient_httpx as httpx
 from tests.runtime.served import client_of
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import Wait
 from tests.systems.commerce.checkout.shops import SHOP, begin, open_shop, paying, shop_client
-from tests.waiting import Wait
 
 
 @pytest.fixture(autouse=True)

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from tests import patient_httpx as httpx
+from tests.support import patient_httpx as httpx
 from tests.systems.commerce.checkout.shops import SHOP, lines, paying, shipping, shop_client
 
 

@@ -25,10 +25,10 @@ from ropewalk.systems.commerce.checkout.messages import Outside
 from ropewalk.systems.commerce.checkout.payments import HANDLER as SIMULATED
 from ropewalk.systems.commerce.checkout.payments import SECRET, Credential, Instrument, payer_of
 from ropewalk.systems.commerce.service import commerce, commerce_with
-from tests import patient_httpx as httpx
 from tests.runtime.served import client_of
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until
 from tests.systems.commerce.checkout.shops import begin, open_shop
-from tests.waiting import until
 
 ANSWERS = {
     Kind.AUTHORISE: AUTHORISED,

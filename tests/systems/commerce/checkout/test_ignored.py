@@ -4,7 +4,7 @@ import copy
 
 import pytest
 
-from tests.attention import ignored_notices
+from tests.support.attention import ignored_notices
 from tests.systems.commerce.checkout.shops import SHOP, lines, paying, shipping, shop_client
 from tests.systems.commerce.checkout.test_protocol import change, create
 

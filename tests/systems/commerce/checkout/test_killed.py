@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from tests.killed import check_each_record_was_met, runs_of
+from tests.support.killed import check_each_record_was_met, runs_of
 
 
 @pytest.fixture(scope="module")

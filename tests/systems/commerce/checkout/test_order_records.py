@@ -11,9 +11,9 @@ import pytest
 from ropewalk import open_engine, open_node
 from ropewalk.http.server import serving
 from ropewalk.systems.commerce.service import commerce_with
-from tests import patient_httpx as httpx
-from tests.local_key import AS_OPERATOR
 from tests.runtime.served import client_of
+from tests.support import patient_httpx as httpx
+from tests.support.local_key import AS_OPERATOR
 from tests.systems.commerce.checkout.shops import SHOP, lines, open_shop, paying, shipping, shop_client
 
 JANUARY_1_NS = 1_767_225_600 * 10**9

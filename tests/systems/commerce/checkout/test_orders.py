@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests import patient_httpx as httpx
+from tests.support import patient_httpx as httpx
 from tests.systems.commerce.checkout.listening import listening_agent
 from tests.systems.commerce.checkout.shops import begin, paying, shop_client
 

@@ -10,9 +10,9 @@ from uuid import uuid4
 import pytest
 
 from ropewalk.systems.commerce.service import commerce
-from tests import patient_httpx as httpx
 from tests.access.secured import access_folder, secured
-from tests.local_key import AS_OPERATOR
+from tests.support import patient_httpx as httpx
+from tests.support.local_key import AS_OPERATOR
 from tests.systems.commerce.checkout.shops import begin, lines, open_shop, paying, shipping, shop_client
 
 SESSIONS = "/checkout-sessions"

@@ -13,11 +13,11 @@ from ropewalk.host.system import now_ns
 from ropewalk.http.server import serving
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.systems.commerce.service import commerce, commerce_with
-from tests import patient_httpx as httpx
 from tests.runtime.served import client_of
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import pause_up_to
 from tests.systems.commerce.checkout.shops import begin, open_shop, paying, shop_client
 from tests.systems.commerce.checkout.test_checkout_saga import books
-from tests.waiting import pause_up_to
 
 _DAY_NS = 86_400 * 10**9
 

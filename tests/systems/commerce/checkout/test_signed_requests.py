@@ -12,9 +12,9 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from ropewalk.systems.commerce.checkout.profile import has_safe_url
-from tests import patient_httpx as httpx
 from tests.cli.running import ropewalk
 from tests.net.security.signed_requests import digest_of, public_key_of, sign
+from tests.support import patient_httpx as httpx
 from tests.systems.commerce.checkout.listening import listening_agent
 from tests.systems.commerce.checkout.shops import SHOP, lines, paying, shipping, shop_client
 

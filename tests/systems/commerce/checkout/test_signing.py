@@ -16,9 +16,9 @@ from ropewalk.systems.commerce.checkout.signatures.events import SigningSender
 from ropewalk.systems.commerce.checkout.signatures.keys import Kept, Replace, Ring, Supply, apply, published, signing
 from ropewalk.systems.commerce.checkout.signatures.limits import ANNOUNCED_S, KEYS_MAX, REPLACED_KEPT_S
 from ropewalk.systems.commerce.service import commerce
-from tests import patient_httpx as httpx
 from tests.net.security.signed_requests import verify_digest, verify_signature
 from tests.runtime.served import client_of
+from tests.support import patient_httpx as httpx
 from tests.systems.commerce.checkout.listening import Received, listening_agent
 from tests.systems.commerce.checkout.shops import begin, paying, shop_client
 

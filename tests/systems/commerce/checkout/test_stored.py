@@ -26,7 +26,7 @@ from ropewalk.systems.commerce.checkout.state import (
 from ropewalk.systems.commerce.checkout.tax_index import LocalTax
 from ropewalk.systems.commerce.service import commerce
 from ropewalk.systems.commerce.unsent_units import CountUnsent
-from tests.stored import replay
+from tests.support.stored import replay
 
 STORED = bytes.fromhex(
     "9487a4636f6465a54541524c59a474797065a56669786564a576616c756564a57469746c65a54561726c79a7656e64735f6174d6ff6b36"

@@ -20,9 +20,9 @@ from ropewalk.systems.commerce.checkout.tax_refunds import with_refunded_tax
 from ropewalk.systems.commerce.service import commerce
 from tests.cli.running import ropewalk
 from tests.runtime.served import client_of
+from tests.support.waiting import until
 from tests.systems.commerce.checkout.shops import SHOP, lines, paying, shipping, shop_client
 from tests.systems.commerce.checkout.test_protocol import change, create
-from tests.waiting import until
 
 pytestmark = pytest.mark.anyio
 

@@ -1,7 +1,7 @@
 """A shop from the command line."""
 
-from tests import patient_httpx as httpx
 from tests.cli.running import ropewalk, running
+from tests.support import patient_httpx as httpx
 
 
 def test_a_shop_starts_and_shows_its_stock() -> None:

@@ -3,8 +3,8 @@
 import json
 from pathlib import Path
 
-from tests import patient_httpx as httpx
 from tests.cli.running import ropewalk, running
+from tests.support import patient_httpx as httpx
 
 FILE = "Handle,Title,Variant SKU,Variant Price,Variant Inventory Qty\ntee,Café shirt,tee,12.50,5\nmug,Mug,mug,ten,1\n"
 

@@ -9,9 +9,9 @@ from pathlib import Path
 from ropewalk.coordination.sagas import working
 from ropewalk.replication.caches.edge_node import open_edge
 from ropewalk.storage.caches.urls import open_cache
-from tests import patient_httpx as httpx
 from tests.cli.running import running
-from tests.waiting import until
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until
 
 BUYERS, UNITS = 24, 20
 POST = {"id": "post", "country": "default", "service_level": "standard", "price": 500, "title": "Post"}

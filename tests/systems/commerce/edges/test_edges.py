@@ -11,9 +11,9 @@ from ropewalk.replication.caches.edge_node import open_edge
 from ropewalk.runtime import Companion
 from ropewalk.storage.caches.urls import open_cache
 from ropewalk.systems.commerce.service import commerce
-from tests import patient_httpx as httpx
 from tests.runtime.served import client_of
-from tests.waiting import until
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until
 
 HEADINGS = "Handle,Title,Status,Variant SKU,Variant Price\n"
 

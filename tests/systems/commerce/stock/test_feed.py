@@ -4,10 +4,10 @@ import pytest
 
 from ropewalk.systems.commerce.service import commerce_with
 from ropewalk.systems.commerce.stock.messages import Supply
-from tests import patient_httpx as httpx
 from tests.events.webhooks.receiver import receiving
 from tests.runtime.served import client_of
-from tests.waiting import Wait
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import Wait
 
 pytestmark = pytest.mark.anyio
 

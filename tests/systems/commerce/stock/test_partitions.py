@@ -33,10 +33,10 @@ from ropewalk.systems.commerce.stock.messages import (
 )
 from ropewalk.systems.commerce.stock.service import stock_of
 from ropewalk.systems.commerce.stock.state import Value
-from tests import patient_httpx as httpx
 from tests.runtime.replicas.test_repartition import divided, run
 from tests.runtime.served import client_of, problem
-from tests.waiting import until
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until
 
 PARTITIONS = 4
 STOCK = stock_of(PARTITIONS)

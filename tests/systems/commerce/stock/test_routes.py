@@ -9,8 +9,8 @@ import pytest
 from ropewalk.runtime.node.node import Node
 from ropewalk.systems.commerce.service import commerce
 from ropewalk.systems.commerce.stock.messages import Supply
-from tests import patient_httpx as httpx
 from tests.runtime.served import client_of, problem
+from tests.support import patient_httpx as httpx
 
 
 def with_roses(check: Callable[[httpx.AsyncClient], Awaitable[None]]) -> None:

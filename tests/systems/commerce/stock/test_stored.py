@@ -9,7 +9,7 @@ from ropewalk.storage.local.memory import MemorySegmentStore
 from ropewalk.systems.commerce.stock.messages import Claim, GetReservation, Line, Reserve, Supply
 from ropewalk.systems.commerce.stock.service import stock_of
 from ropewalk.systems.commerce.stock.state import Item, OwedNote, Value
-from tests.stored import replay
+from tests.support.stored import replay
 from tests.systems.commerce.stock.stockroom import Stockroom
 
 

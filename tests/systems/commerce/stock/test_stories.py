@@ -26,7 +26,7 @@ from ropewalk.systems.commerce.stock.messages import (
     Wake,
 )
 from ropewalk.systems.commerce.stock.state import Hold
-from tests.stories import check_story, done, stories_beside
+from tests.support.stories import check_story, done, stories_beside
 from tests.systems.commerce.stock.stockroom import Stockroom
 
 

@@ -12,11 +12,11 @@ from ropewalk.cli.data.restore import restore
 from ropewalk.errors import Rejected
 from ropewalk.storage.local.identity import FolderRegister, resume_all
 from ropewalk.systems.logistics.service import logistics, logistics_with
-from tests import patient_httpx as httpx
 from tests.events.webhooks.receiver import receiving
 from tests.runtime.backups.test_backup import back_up
 from tests.runtime.served import client_of
-from tests.waiting import Wait
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import Wait
 
 pytestmark = pytest.mark.anyio
 

@@ -25,10 +25,10 @@ from ropewalk.systems.logistics.arrivals.state import Followed, Trip, Value
 from ropewalk.systems.logistics.service import logistics_with
 from ropewalk.systems.logistics.shipments.limits import FOLLOWED_MAX
 from ropewalk.systems.logistics.shipments.messages import PLANNED, Place, Shipment
-from tests import patient_httpx as httpx
 from tests.runtime.served import client_of, problem
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until
 from tests.systems.logistics.shipments.events import document, event
-from tests.waiting import until
 
 GOAL = {"lat": 52.5, "lon": 13.4, "metres": 200}
 NOTHING = dict.fromkeys(("early", "eta", "late", "arrived"))

@@ -13,7 +13,7 @@ from ropewalk.systems.logistics.arrivals.state import Value
 from ropewalk.systems.logistics.service import logistics
 from ropewalk.systems.logistics.shipments.messages import GetShipment, GetStatus, Shipment, Standing
 from ropewalk.systems.logistics.tracks.messages import ListSuspect
-from tests.stored import replay
+from tests.support.stored import replay
 from tests.systems.logistics.shipments.events import PALLET
 
 STORED = Path(__file__).parent / "stored"

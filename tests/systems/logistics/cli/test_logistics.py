@@ -12,9 +12,9 @@ from click.testing import CliRunner
 
 from ropewalk.cli.main import main
 from ropewalk.systems.logistics.cli import import_positions
-from tests import patient_httpx as httpx
 from tests.cli.running import Running, asked, ropewalk, running
-from tests.waiting import Wait
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import Wait
 
 FIXES = [
     {"device": "van", "time": "2026-01-01T10:00:00Z", "lat": 52.5, "lon": 13.4, "speed": 8.5},

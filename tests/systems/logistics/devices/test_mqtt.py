@@ -7,14 +7,14 @@ from typing import Any
 
 import pytest
 
-from benchmarks.mosquitto import mosquitto
+from benchmarks.servers.mosquitto import mosquitto
 from ropewalk.net.mqtt.packets import Publish
 from ropewalk.systems.logistics.devices import mqtt
 from ropewalk.systems.logistics.service import logistics_with
-from tests.attention import findings, ignored_notices
 from tests.net.mqtt.mqtt_server import Device
 from tests.runtime.served import client_of
-from tests.waiting import until
+from tests.support.attention import findings, ignored_notices
+from tests.support.waiting import until
 
 MESSAGE = b'{"_type": "location", "tid": "JJ", "lat": 52.5, "lon": 13.4, "tst": %d}'
 

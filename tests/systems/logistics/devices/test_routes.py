@@ -7,9 +7,9 @@ import msgspec
 import pytest
 
 from ropewalk.systems.logistics.service import logistics, logistics_with
-from tests.attention import ignored_notices
 from tests.runtime.served import client_of
-from tests.waiting import until
+from tests.support.attention import ignored_notices
+from tests.support.waiting import until
 
 TRACCAR = """
 {"device_id": "van", "location": {"timestamp": 1401873011000, "coords": {"latitude": 1.5, "longitude": 2.5}}}

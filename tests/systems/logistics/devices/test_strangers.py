@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from ropewalk.systems.logistics.service import logistics
-from tests import patient_httpx as httpx
 from tests.runtime.served import client_of
+from tests.support import patient_httpx as httpx
 from tests.systems.logistics.shared import LOGISTICS
 
 REQUESTS = [json.loads(line) for line in (LOGISTICS / "devices/traccar-vectors.jsonl").read_text().splitlines()]

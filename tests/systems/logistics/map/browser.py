@@ -99,7 +99,7 @@ class Page:
 def opened(url: str) -> Iterator[Page]:
     """Show a page until the block ends."""
     chromium = shutil.which("chromium")
-    assert chromium, "tests.requirements skips a test whose program is missing"
+    assert chromium, "tests.harness.requirements skips a test whose program is missing"
     theirs_in, commands = os.pipe()
     answers, theirs_out = os.pipe()
     theirs = [fcntl.fcntl(each, fcntl.F_DUPFD, _ABOVE) for each in (theirs_in, theirs_out)]

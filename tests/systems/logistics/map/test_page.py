@@ -12,8 +12,8 @@ import pytest
 from ropewalk.errors import Rejected
 from ropewalk.systems.logistics.map import page as map_page
 from ropewalk.systems.logistics.map.tiles import Tiles
-from tests import patient_httpx as httpx
 from tests.cli.running import Running, running
+from tests.support import patient_httpx as httpx
 from tests.systems.logistics.map.browser import opened
 from tools.countries import Atlas, outlines
 

@@ -10,9 +10,9 @@ from ropewalk.systems.logistics.service import logistics, logistics_with
 from ropewalk.systems.logistics.workloads.deliveries import PEOPLE
 from tests.events.webhooks.receiver import receiving
 from tests.runtime.served import client_of
+from tests.support.waiting import Wait
 from tests.systems.logistics.shipments.events import PALLET, document, event
 from tests.systems.logistics.shipments.test_shipments import SHIPMENT
-from tests.waiting import Wait
 
 pytestmark = pytest.mark.anyio
 

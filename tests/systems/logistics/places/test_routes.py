@@ -4,8 +4,8 @@ import asyncio
 from http import HTTPStatus
 
 from ropewalk.systems.logistics.service import logistics_with
-from tests import patient_httpx as httpx
 from tests.runtime.served import client_of
+from tests.support import patient_httpx as httpx
 
 DEPOT = {"type": "Point", "coordinates": [13.4, 52.5], "metres": 500}
 CITY = {"type": "Polygon", "coordinates": [[[13, 52], [14, 52], [14, 53], [13, 53], [13, 52]]]}

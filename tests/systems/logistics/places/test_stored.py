@@ -7,7 +7,7 @@ from ropewalk.storage.local.memory import MemorySegmentStore
 from ropewalk.systems.logistics.places.expiry import ExpireVisits
 from ropewalk.systems.logistics.places.machine import Fences, ForgetVisits, Message, Settings, Value
 from ropewalk.systems.logistics.places.service import places_with
-from tests.stored import replay
+from tests.support.stored import replay
 
 STORED = bytes.fromhex(
     "9383a8626f726465725f6d32ae726574656e74696f6e5f646179731eaa706172746974696f6e730283a474797065ac4578706972655669"

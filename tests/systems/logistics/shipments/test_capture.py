@@ -10,9 +10,9 @@ import pytest
 from ropewalk.systems.logistics.shipments.limits import DOCUMENT_BYTES_MAX
 from ropewalk.systems.logistics.shipments.service import SHIPMENTS
 from ropewalk.systems.logistics.stages import joined
-from tests import patient_httpx as httpx
-from tests.attention import ignored_notices
 from tests.runtime.served import client_of, problem
+from tests.support import patient_httpx as httpx
+from tests.support.attention import ignored_notices
 from tests.systems.logistics.shipments.events import PALLET, document, event, withdrawn
 
 

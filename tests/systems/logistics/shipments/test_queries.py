@@ -12,8 +12,8 @@ from ropewalk.systems.logistics.shipments.epcis.documents import events_of
 from ropewalk.systems.logistics.shipments.epcis.patterns import EpcFilter
 from ropewalk.systems.logistics.shipments.service import SHIPMENTS
 from ropewalk.systems.logistics.stages import joined
-from tests import patient_httpx as httpx
 from tests.runtime.served import client_of, problem
+from tests.support import patient_httpx as httpx
 from tests.systems.logistics.shipments.events import PALLET, document, event
 
 BOX = "https://id.gs1.org/01/09521141012345/21/7"

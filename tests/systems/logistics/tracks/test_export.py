@@ -4,7 +4,7 @@ from http import HTTPStatus
 from xml.etree import ElementTree as ET
 
 from ropewalk.systems.logistics.tracks.limits import TRACK_ROWS_MAX
-from tests import patient_httpx as httpx
+from tests.support import patient_httpx as httpx
 from tests.systems.logistics.tracks.test_routes import lines, with_client
 
 GPX = {"": "http://www.topografix.com/GPX/1/1"}

@@ -8,8 +8,8 @@ from contextlib import aclosing
 import pytest
 
 from ropewalk.systems.logistics.service import logistics_with
-from tests import patient_httpx as httpx
 from tests.runtime.served import client_of
+from tests.support import patient_httpx as httpx
 
 
 async def lines_of(stream: httpx.Response) -> AsyncIterator[str]:

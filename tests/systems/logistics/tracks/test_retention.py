@@ -20,9 +20,9 @@ from ropewalk.systems.logistics.tracks.ingest import add_fixes
 from ropewalk.systems.logistics.tracks.limits import FIXES_IN_MEMORY
 from ropewalk.systems.logistics.tracks.machine import TracksMachine
 from ropewalk.systems.logistics.tracks.messages import DeleteDevice, Fix
-from tests import patient_httpx as httpx
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import Wait
 from tests.systems.logistics.tracks.test_machine import NOW_MS, requests_of, track_of
-from tests.waiting import Wait
 
 DAY_MS = 86_400_000
 SECRET_LAT = 52.500123456

@@ -7,8 +7,8 @@ from http import HTTPStatus
 import pytest
 
 from ropewalk.systems.logistics.service import logistics_with
-from tests import patient_httpx as httpx
 from tests.runtime.served import client_of
+from tests.support import patient_httpx as httpx
 
 Asked = Callable[[httpx.AsyncClient], Awaitable[None]]
 

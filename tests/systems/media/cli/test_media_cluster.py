@@ -4,8 +4,8 @@ import asyncio
 from pathlib import Path
 
 from ropewalk.cli.launch.local_cluster import LocalCluster, local_cluster_of, soon
-from tests import patient_httpx as httpx
 from tests.cli.running import ropewalk
+from tests.support import patient_httpx as httpx
 from tests.systems.media.serving import LIST, SEGMENT
 
 

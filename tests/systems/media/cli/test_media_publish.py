@@ -13,8 +13,8 @@ from ropewalk.cli.main import main
 from ropewalk.cli_toolkit.client import CommandClient, NoService
 from ropewalk.storage.local.files import FolderLock
 from ropewalk.systems.media.limits import PART_BYTES
-from tests import patient_httpx as httpx
 from tests.cli.running import Running, asked, ropewalk, running
+from tests.support import patient_httpx as httpx
 
 MASTER = "#EXTM3U\n#EXT-X-STREAM-INF:BANDWIDTH=1\nhd/index.m3u8\n"
 LIST = "#EXTM3U\n#EXT-X-TARGETDURATION:6\n#EXTINF:6,\npart one.ts\n#EXT-X-ENDLIST\n"

@@ -11,7 +11,7 @@ from ropewalk.systems.payments.cards.commands import Answer, BlockCard, CardsDon
 from ropewalk.systems.payments.cards.messages import answer_fields, movement_of, reject_fields
 from ropewalk.systems.payments.cards.reasons import Reason
 from ropewalk.systems.payments.cards.specification import load_specification
-from tests.stories import asked_in
+from tests.support.stories import asked_in
 from tests.systems.payments.cards.bank import KEY, Bank, number_of, total_of
 
 TYPES = {"authorise": "0100", "advise": "0120", "purchase": "0200", "complete": "0220", "reverse": "0420"}

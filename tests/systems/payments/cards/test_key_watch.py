@@ -13,11 +13,11 @@ from ropewalk.systems.payments.cards.server import Terms, serving_cards
 from ropewalk.systems.payments.cards.specification import load_specification
 from ropewalk.systems.payments.cards.tokens import CardKeyFile, new_key, open_key
 from tests.access.secured import secured
-from tests.attention import findings
+from tests.support.attention import findings
+from tests.support.waiting import until
 from tests.systems.payments.cards.bank import BIN, KEY, Bank
 from tests.systems.payments.cards.served import NOW_NS, message, open_bank, service
 from tests.systems.payments.processing.town import HARBOR
-from tests.waiting import until
 
 pytestmark = pytest.mark.anyio
 

@@ -18,7 +18,7 @@ from ropewalk.systems.payments.cards.framing import framed
 from ropewalk.systems.payments.cards.masking import masked, shown
 from ropewalk.systems.payments.cards.server import Terms, serving_cards
 from ropewalk.systems.payments.cards.specification import load_specification
-from tests.spans import collected
+from tests.support.spans import collected
 from tests.systems.payments.cards.bank import KEY, number_of
 from tests.systems.payments.cards.served import NOW_NS, message, naming, open_bank, service, submit
 from tests.systems.payments.processing.town import HARBOR

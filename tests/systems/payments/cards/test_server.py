@@ -23,9 +23,9 @@ from ropewalk.systems.payments.cards.limits import IN_FLIGHT_MAX, UNREAD_BYTES_M
 from ropewalk.systems.payments.cards.reasons import Reason
 from ropewalk.systems.payments.cards.server import Connection, DeclinedFees, Host, Terms, serving_cards
 from ropewalk.systems.payments.cards.specification import Encoding, Framing, load_specification
+from tests.support.waiting import LIMIT_S, Wait, until
 from tests.systems.payments.cards.bank import KEY
 from tests.systems.payments.cards.served import card_port, management, message, naming, service
-from tests.waiting import LIMIT_S, Wait, until
 
 ASCII = load_specification("1987-ascii")
 CODEC = Codec(ASCII)

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.stories import check_story, stories_beside
+from tests.support.stories import check_story, stories_beside
 from tests.systems.payments.cards.story import Story
 
 STORIES = stories_beside(__file__)

@@ -8,7 +8,7 @@ from ropewalk.systems.payments.cards.client import connected_cards
 from ropewalk.systems.payments.cards.server import Terms, serving_cards
 from ropewalk.systems.payments.cards.specification import SPECIFICATIONS, load_specification, read_specification
 from ropewalk.systems.payments.cards.unsupported import unsupported_field
-from tests.attention import findings
+from tests.support.attention import findings
 from tests.systems.payments.cards.bank import KEY
 from tests.systems.payments.cards.served import card_port, message, naming
 

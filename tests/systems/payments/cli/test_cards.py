@@ -29,7 +29,7 @@ def service(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
 
 
 def open_bank(service: Running) -> None:
-    from tests import patient_httpx as httpx
+    from tests.support import patient_httpx as httpx
 
     with httpx.Client(base_url=service.url) as client:
         opened = [

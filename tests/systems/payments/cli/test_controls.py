@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from tests import patient_httpx as httpx
 from tests.cli.running import Running, ropewalk, running
+from tests.support import patient_httpx as httpx
 from tests.systems.payments.processing.town import HARBOR
 
 WHY = ("--who", "ann", "--why", "a reason")

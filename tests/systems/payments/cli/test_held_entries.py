@@ -3,8 +3,8 @@
 from pathlib import Path
 
 from ropewalk.systems.payments.ach.builder import returned
-from tests import patient_httpx as httpx
 from tests.cli.running import asked, ropewalk, running
+from tests.support import patient_httpx as httpx
 from tests.systems.payments.processing.billing import ORIGINAL
 from tests.systems.payments.processing.town import HARBOR, MEADOW, batch_of, file_of
 

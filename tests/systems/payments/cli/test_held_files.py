@@ -16,8 +16,8 @@ from ropewalk.coordination.locks.client import Coordination, connected
 from ropewalk.coordination.locks.service import coordination as service
 from ropewalk.http.server import serving
 from tests.cli.running import ROOT
-from tests.relay import Relay, relaying
-from tests.waiting import Wait
+from tests.support.relay import Relay, relaying
+from tests.support.waiting import Wait
 
 IN_SHELL = ("sh", "-c", f"{sys.executable} -c 'import sys; print(\"runs\", flush=True); sys.stdin.read()'; exit 0")
 """A shell that waits for a program: it is the program that does the work."""

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from ropewalk.systems.payments.ach import read, samples
-from tests import patient_httpx as httpx
 from tests.cli.running import Running, asked, ropewalk, running
+from tests.support import patient_httpx as httpx
 from tests.systems.payments.routes.town import open_everything_at
 
 

@@ -14,7 +14,7 @@ from ropewalk.systems.payments.banks.views import AccountView
 from ropewalk.systems.payments.cards.client import CardClient, connected_cards
 from ropewalk.systems.payments.cards.specification import load_specification
 from ropewalk.systems.payments.demo.scenario import DemoBank, DemoTerminal
-from tests import patient_httpx as httpx
+from tests.support import patient_httpx as httpx
 from tests.systems.payments.cards.served import card_port, management
 
 VIEW = {

@@ -26,7 +26,7 @@ from ropewalk.systems.payments.iso20022.model import (
 )
 from ropewalk.systems.payments.iso20022.money import Amount
 from ropewalk.systems.payments.processing import messages as ach
-from tests.stories import done
+from tests.support.stories import done
 from tests.systems.payments.instant.desks import Desk, Together
 from tests.systems.payments.processing.town import Town, routing
 

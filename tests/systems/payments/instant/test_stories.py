@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.stories import check_story, stories_beside, told
+from tests.support.stories import check_story, stories_beside, told
 from tests.systems.payments.instant.desks import Apart
 from tests.systems.payments.instant.story import Story
 

@@ -21,7 +21,7 @@ from ropewalk.systems.payments.ach.builder import (
 from ropewalk.systems.payments.ach.codes import return_code_of
 from ropewalk.systems.payments.processing import messages
 from ropewalk.systems.payments.processing.messages import FileRefused, GetReturnFile, Refused, SubmitFile
-from tests.stories import done
+from tests.support.stories import done
 from tests.systems.payments.processing.branches import Branches
 from tests.systems.payments.processing.town import Town, batch_of, file_of, routing
 

@@ -10,10 +10,10 @@ from ropewalk.systems.payments.processing.messages import FileAccepted, SubmitFi
 from ropewalk.systems.payments.rule_versions import ACH_FILES_ARE_SCREENED
 from ropewalk.systems.payments.service import payments_with
 from tests.runtime.served import client_of
+from tests.support.waiting import until
 from tests.systems.payments.processing.test_ignored import changed
 from tests.systems.payments.processing.town import HARBOR, Town
 from tests.systems.payments.routes.town import told
-from tests.waiting import until
 
 SUSPECT = changed("IAT", IAT_ENTRY, 3, gateway_ofac_indicator="1")
 

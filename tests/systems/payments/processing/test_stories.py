@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.stories import check_story, stories_beside, told
+from tests.support.stories import check_story, stories_beside, told
 from tests.systems.payments.processing.branches import Branches
 from tests.systems.payments.processing.story import Story
 

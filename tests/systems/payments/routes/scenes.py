@@ -7,7 +7,7 @@ from itertools import cycle, islice
 
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.systems.payments.banks.addresses import shard_of
-from tests import patient_httpx as httpx
+from tests.support import patient_httpx as httpx
 
 Row = dict[str, object]
 Check = Callable[[httpx.AsyncClient, int], Awaitable[None]]

@@ -31,13 +31,13 @@ from ropewalk.systems.payments.routes.cards import card_operations
 from ropewalk.systems.payments.service import payments_with
 from tests.access.secured import Secured, access_folder, problem, secured
 from tests.events.webhooks.receiver import receiving
+from tests.support.waiting import until
 from tests.systems.payments.cards.bank import BIN, KEY, number_of
 from tests.systems.payments.cards.served import submit
 from tests.systems.payments.processing.story import Story
 from tests.systems.payments.processing.town import CAPSTAN, HARBOR, MEADOW, batch_of, file_of
 from tests.systems.payments.routes.test_ach_shards import closed_window, of_two
 from tests.systems.payments.routes.test_instant import status
-from tests.waiting import until
 
 BANKS = (HARBOR, MEADOW, CAPSTAN)
 PAYMENT = f"/instant/payments/{samples.UETR}"

@@ -7,8 +7,8 @@ from typing import Any
 from ropewalk.systems.payments.ach import read, samples
 from ropewalk.systems.payments.banks.accounts import USD
 from ropewalk.systems.payments.service import payments
-from tests import patient_httpx as httpx
 from tests.runtime.served import client_of, problem
+from tests.support import patient_httpx as httpx
 from tests.systems.payments.routes.town import bank, open_everything
 
 Story = Callable[[httpx.AsyncClient], Awaitable[None]]

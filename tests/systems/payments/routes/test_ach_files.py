@@ -10,11 +10,11 @@ from ropewalk.systems.payments.ach import samples, write
 from ropewalk.systems.payments.processing.limits import PART_BYTES_MAX, UPLOADS_MAX
 from ropewalk.systems.payments.routes import ach_files
 from ropewalk.systems.payments.service import payments, payments_with
-from tests import patient_httpx as httpx
 from tests.runtime.elsewhere import led_elsewhere
 from tests.runtime.served import client_of, problem
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until
 from tests.systems.payments.routes.town import open_everything
-from tests.waiting import until
 
 
 def test_a_file_of_many_parts_is_taken_whole_and_a_key_is_good_for_one_file() -> None:

@@ -14,11 +14,11 @@ from ropewalk.systems.payments.machine import PaymentsMachine
 from ropewalk.systems.payments.processing.limits import PART_BYTES_MAX, UPLOADS_MAX
 from ropewalk.systems.payments.routes import ach_files as files
 from ropewalk.systems.payments.service import payments_with
-from tests import patient_httpx as httpx
 from tests.runtime.elsewhere import led_elsewhere
 from tests.runtime.served import client_of, problem
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import Wait, until
 from tests.systems.payments.processing.town import CAPSTAN, HARBOR, MEADOW, batch_of, file_of
-from tests.waiting import Wait, until
 
 SHARDS = 4
 """In which each of the banks is in a shard of its own."""

@@ -14,15 +14,15 @@ from ropewalk.systems.payments.iso20022 import samples
 from ropewalk.systems.payments.iso20022.model import Party
 from ropewalk.systems.payments.service import payments, payments_with
 from ropewalk.systems.payments.workloads.activity import check_activity
-from tests import patient_httpx as httpx
 from tests.events.webhooks.receiver import receiving
 from tests.runtime.served import client_of
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import until
 from tests.systems.payments.cards.served import message, naming
 from tests.systems.payments.cards.test_changes import TOKEN, answer, issued
 from tests.systems.payments.processing.town import CAPSTAN, HARBOR, MEADOW
 from tests.systems.payments.routes.test_access import network, on_shards
 from tests.systems.payments.routes.town import told
-from tests.waiting import until
 
 
 async def transfer(http: httpx.AsyncClient, id_: int, payer: str, payee: str, **more: object) -> str:

@@ -10,8 +10,8 @@ from ropewalk.coordination.locks.service import coordination
 from ropewalk.runtime.service.operations import JSON, Operation
 from ropewalk.runtime.service.service import Service
 from ropewalk.systems.payments.service import payments
-from tests import patient_httpx as httpx
 from tests.runtime.served import client_of, problem
+from tests.support import patient_httpx as httpx
 
 
 @pytest.mark.parametrize("service", [payments, coordination], ids=lambda service: service.name)

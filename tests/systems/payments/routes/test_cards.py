@@ -14,8 +14,8 @@ from ropewalk.systems.payments.machine import PaymentsMachine
 from ropewalk.systems.payments.routes.ach import ACH_OPERATIONS
 from ropewalk.systems.payments.routes.cards import card_operations
 from ropewalk.systems.payments.service import payments_with
-from tests import patient_httpx as httpx
 from tests.runtime.served import client_of, problem
+from tests.support import patient_httpx as httpx
 from tests.systems.payments.processing.town import HARBOR, MEADOW
 
 NUMBER = card_number("400000123456789")

@@ -6,9 +6,9 @@ from typing import Any
 import pytest
 
 from ropewalk.systems.payments.service import payments_with
-from tests import patient_httpx as httpx
 from tests.runtime.elsewhere import led_elsewhere
 from tests.runtime.served import client_of, problem
+from tests.support import patient_httpx as httpx
 from tests.systems.payments.processing.town import HARBOR, MEADOW
 
 WHY = {"who": "ann", "why": "a reason"}

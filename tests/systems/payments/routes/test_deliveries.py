@@ -15,13 +15,13 @@ from ropewalk.systems.payments.ach import samples
 from ropewalk.systems.payments.ach.builder import returned
 from ropewalk.systems.payments.ach.reader import read, write
 from ropewalk.systems.payments.service import payments_with
-from tests import patient_httpx as httpx
 from tests.access.secured import secured
 from tests.cli.running import running
 from tests.runtime.served import client_of
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import Wait, pause_up_to
 from tests.systems.payments.processing.town import CAPSTAN, HARBOR, MEADOW, batch_of, file_of
 from tests.systems.payments.routes.test_access import BANKS, Network
-from tests.waiting import Wait, pause_up_to
 
 
 def mixed_file(bank: str, *, entries: int = 20, modifier: str = "A") -> bytes:

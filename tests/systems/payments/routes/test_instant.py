@@ -27,10 +27,10 @@ from ropewalk.systems.payments.iso20022.schemas import NEEDED, schemas_in
 from ropewalk.systems.payments.iso20022.writer import write
 from ropewalk.systems.payments.processing.messages import encode_command
 from ropewalk.systems.payments.service import payments, payments_with
-from tests import patient_httpx as httpx
 from tests.events.webhooks.receiver import receiving
 from tests.runtime.elsewhere import led_elsewhere
 from tests.runtime.served import client_of, problem
+from tests.support import patient_httpx as httpx
 from tests.systems.payments.iso20022.test_schemas import LENIENT, put
 from tests.systems.payments.routes.town import open_everything
 

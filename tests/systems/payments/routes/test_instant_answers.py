@@ -18,13 +18,13 @@ from ropewalk.systems.payments.iso20022.schemas import schemas_in
 from ropewalk.systems.payments.iso20022.writer import write
 from ropewalk.systems.payments.service import payments_with
 from ropewalk.testing.virtual_time import run_virtual
-from tests import patient_httpx as httpx
+from tests.support import patient_httpx as httpx
+from tests.support.waiting import Wait
 from tests.systems.payments.cards.bank import NOON_NS
 from tests.systems.payments.processing.town import CAPSTAN, HARBOR, MEADOW
 from tests.systems.payments.routes.test_access import PAYMENT, network, on_shards
 from tests.systems.payments.routes.test_instant import status
 from tests.systems.payments.routes.town import told
-from tests.waiting import Wait
 
 PAY, ACCEPT = samples.credit_transfer(), samples.acceptance()
 RECALL, GIVE_BACK = samples.recall(), samples.recall_acceptance()

@@ -18,9 +18,9 @@ from ropewalk.systems.payments.iso20022 import samples
 from ropewalk.systems.payments.iso20022.model import Resolution, StatusReport
 from ropewalk.systems.payments.iso20022.reader import read
 from ropewalk.systems.payments.service import payments_with
-from tests import patient_httpx as httpx
 from tests.runtime.elsewhere import led_elsewhere
 from tests.runtime.served import client_of, problem
+from tests.support import patient_httpx as httpx
 from tests.systems.payments.routes.test_instant import BARBARA, PAYMENT, XML, policy, sent, status
 
 SHARDS = 2

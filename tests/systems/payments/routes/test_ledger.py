@@ -10,8 +10,8 @@ from ropewalk.systems.payments.ledger.layout import ACCOUNT, ID, RESULT, TRANSFE
 from ropewalk.systems.payments.ledger.limits import ROWS_MAX
 from ropewalk.systems.payments.ledger.statuses import TransferStatus
 from ropewalk.systems.payments.service import payments
-from tests import patient_httpx as httpx
 from tests.runtime.served import client_of, problem
+from tests.support import patient_httpx as httpx
 
 Story = Callable[[httpx.AsyncClient], Awaitable[None]]
 BYTES = {"Content-Type": "application/octet-stream"}

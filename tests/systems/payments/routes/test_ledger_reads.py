@@ -43,8 +43,8 @@ from ropewalk.systems.payments.service import payments_with
 from ropewalk.systems.payments.shards.messages import CutAnswer, TakeCut
 from ropewalk.systems.payments.shards.messages import encode as encode_between
 from ropewalk.testing.virtual_time import run_virtual
-from tests import patient_httpx as httpx
 from tests.runtime.elsewhere import Way
+from tests.support import patient_httpx as httpx
 from tests.systems.payments.processing.town import HARBOR, MEADOW
 from tests.systems.payments.shards.town import Row, account, transfer
 

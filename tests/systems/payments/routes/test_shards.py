@@ -9,9 +9,9 @@ from ropewalk.core.partitioning import PartitionId
 from ropewalk.runtime.node.node import Node
 from ropewalk.systems.payments.banks.addresses import shard_of
 from ropewalk.systems.payments.service import payments_with
-from tests import patient_httpx as httpx
 from tests.runtime.elsewhere import led_elsewhere
 from tests.runtime.served import client_of, problem
+from tests.support import patient_httpx as httpx
 
 SHARDS = 3
 Story = Callable[[httpx.AsyncClient, Node], Awaitable[None]]

@@ -24,9 +24,9 @@ from ropewalk.systems.payments.iso20022 import samples
 from ropewalk.systems.payments.processing.views import PurposeView
 from ropewalk.systems.payments.routes import remittance, statements
 from ropewalk.systems.payments.service import payments
-from tests import patient_httpx as httpx
 from tests.runtime.elsewhere import led_elsewhere
 from tests.runtime.served import client_of, problem
+from tests.support import patient_httpx as httpx
 from tests.systems.payments.processing.town import HARBOR
 from tests.systems.payments.routes.town import open_everything, told
 

@@ -9,12 +9,12 @@ from ropewalk.systems.payments.iso20022 import samples
 from ropewalk.systems.payments.iso20022.faults import MessageRefused
 from ropewalk.systems.payments.iso20022.reader import read
 from ropewalk.systems.payments.service import payments_with
-from tests.attention import findings
 from tests.runtime.served import client_of
+from tests.support.attention import findings
+from tests.support.waiting import until
 from tests.systems.payments.processing.town import HARBOR, MEADOW
 from tests.systems.payments.routes.test_instant import policy, sent, status
 from tests.systems.payments.routes.test_instant_shards import balances
-from tests.waiting import until
 
 ASSIGNED = "f68a5903-a2f7-4646-ab01-726f7065776b"
 

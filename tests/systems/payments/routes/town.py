@@ -4,7 +4,7 @@ import asyncio
 
 from ropewalk.systems.payments.ach import samples
 from ropewalk.systems.payments.banks.accounts import USD, Holder, account_id
-from tests import patient_httpx as httpx
+from tests.support import patient_httpx as httpx
 
 RESTRICTIONS = {"closed": "closed", "frozen": "frozen"}
 

@@ -16,7 +16,7 @@ from ropewalk.systems.payments.ledger.layout import ACCOUNT, TRANSFER, get, ids_
 from ropewalk.systems.payments.routes.cross_shard import create, create_together, waits
 from ropewalk.systems.payments.routes.ledger_reads import look_up
 from ropewalk.systems.payments.service import payments_with
-from tests.killed import Story, die_at_each_record
+from tests.support.killed import Story, die_at_each_record
 from tests.systems.payments.shards.town import account, name_of, transfer
 
 SHARDS = 2

@@ -1,0 +1,1 @@
+"""Runs rows, compares commits, and reports the results."""

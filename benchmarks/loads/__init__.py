@@ -1,0 +1,1 @@
+"""Callers and data that the rows of several subjects share."""

@@ -1,0 +1,1 @@
+"""Starts and measures the processes that rows load: ours, and those of peers."""

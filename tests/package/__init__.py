@@ -1,0 +1,1 @@
+"""What is installed: its names, types, extras, plugins and compiled modules."""
