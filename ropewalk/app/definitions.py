@@ -155,9 +155,11 @@ class AppDefinitions(ABC):
                 - If a command and then a hook change the same unlisted field, the command is refused with
                   `invalid_row`. A field with `field(init=False)` and no default keeps the command's value instead.
                 - Hooks see their own assignments, also the discarded ones. A change is refused if a listed field
-                  comes from an unlisted one that each run changes further, as `price += fee` does. To tell, Ropewalk
-                  may run the hooks twice more. It doesn't notice a value that is simply replaced, so set such a field
-                  only if it is empty, as in `self.created = self.created or app.now()`.
+                  would come from a discarded value, as `self.url = "/p/" + self.slug` does after an assignment to an
+                  unlisted `slug`. List that field too, or set it only if it is empty, as in `self.created =
+                  self.created or app.now()`. To tell, Ropewalk runs the hooks again on copies.
+                - Two fields that a hook computes from the same local variable don't depend on each other. List both
+                  if they must agree.
                 - A `before` or `wrap` validator gets a dict with the fields' aliases, or with their names if the
                   class accepts those. A lookup in it finds either. A field with an `AliasPath` has only its name.
             renamed: Only finishes a rename of fields that this option has already begun. Leave it in place, and write
@@ -354,9 +356,10 @@ class AppDefinitions(ABC):
                 - Without the option, an enqueued command runs in the home of the command that enqueued it.
                 - Each partition remembers its own idempotency keys. So choose a parameter that has the same value in
                   every retry, and not one that a serializer encrypts anew.
-                - After a deploy changes that parameter's validator, calls ask all partitions for their key until the
-                  earlier keys have expired. A retry whose value the earlier validator had changed may get
-                  `key_reused`.
+                - After a deploy that may have changed that parameter's validator, calls ask all partitions for their
+                  key until the earlier keys have expired. That is every deploy, unless the validators are constraints
+                  or built-in methods such as `str.lower`. A retry whose value the earlier validator had changed may
+                  get `key_reused`.
                 - Commands from `ropewalk import`, and those from `enqueue_in` without a delay, run in one partition
                   to keep their order.
             name: Sets the name in the function's routes, in the ids of its runs, and in its stored waiting work. Use
