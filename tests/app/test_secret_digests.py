@@ -18,7 +18,7 @@ import msgspec
 import pytest
 
 from ropewalk import App, Flow, Refuse, this_step
-from ropewalk.app import Encoded, Migration
+from ropewalk.app import AppUsageError, Encoded, Migration
 from ropewalk.app.database.rows.serialization.data_keys import current_key
 from ropewalk.coordination.workflows.state import State, What
 from ropewalk.core import codec
@@ -463,16 +463,15 @@ def test_an_operators_answer_is_sealed_and_may_be_repeated(confirms_guess):
     assert ("answered" in shown, confirms_guess(shown)) == (True, False)
 
 
-def test_a_wait_for_a_secret_goes_on_with_a_warning_if_its_senders_would_not_seal_it(caplog):
+def test_a_wait_for_a_secret_is_refused_if_its_senders_would_not_seal_it():
     app = App("clinic")
 
     @app.workflow
     async def listen(flow: Flow) -> str | None:
         return await flow.wait("unsealed news", type=Secret, timeout_s=60)
 
-    with app.test():
-        (run := listen.start_sync()).answer_sync("unsealed news", SECRET)
-        assert (run.result_sync(), "stored in plain text" in caplog.text) == (SECRET, True)
+    with app.test(), pytest.raises(AppUsageError, match="would be stored in plain text"):
+        listen.start_sync()
 
 
 def test_a_sealed_signal_may_be_resent_after_its_run_has_continued():
