@@ -48,7 +48,7 @@ def our_findings() -> list[Finding]:
 
 def exceptions() -> dict[tuple[str, str], str]:
     """Rule and place to the reason why it is left."""
-    lines = (ROOT / "tests" / "tidy_exceptions.txt").read_text().splitlines()
+    lines = (ROOT / "tests" / "style" / "tidy_exceptions.txt").read_text().splitlines()
     split = [line.split(maxsplit=2) for line in lines if line and not line.startswith("#")]
     return {(rule, place): reason for rule, place, reason in split}
 
