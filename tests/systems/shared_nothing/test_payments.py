@@ -44,7 +44,13 @@ def test_payments_survives_the_replacement_of_every_machine(tmp_path):
 
     def purchase(node, number):
         words = ("payments", "cards", "authorise", card(number), 1, "--purchase")
-        return acquirer.attempt(*words, "--address", f"{node.host}:{cards_port}")[1]
+
+        def answer():
+            output = acquirer.attempt(*words, "--address", f"{node.host}:{cards_port}")[1]
+            return "Connect call failed" not in output and output
+
+        # A node opens its card port once it has checked its key, which may be after it is healthy.
+        return until_sync(answer, every_s=PAUSE_S)
 
     def write(node, number):
         node.post(
