@@ -1,1 +1,1 @@
-"""What is installed: its names, types, extras, plugins and compiled modules."""
+"""Tests of the installed package: public names, types, extras, plugins and compiled modules."""
