@@ -41,13 +41,14 @@ SUBJECTS: Final = (
         "the rate that a partition can hold.",
     ),
     Subject(
-        "Search, streams and erasure",
-        "search job-streams erasure",
+        "Search and streams",
+        "search job-streams",
         "One caller searches the open tickets of a support desk, over loopback. PostgreSQL has the words of a "
         "ticket's messages in one stored `tsvector` with a GIN index, and must return the same tickets. Each stream "
         "has a writer of 50 tokens a second, and a reader in the same process. DBOS runs on PostgreSQL, whose "
-        "processor time counts too. During the erasure, one caller goes on writing and reading for another customer.",
+        "processor time counts too.",
     ),
+    Subject("Erasure", "erasure", "During the erasure, one caller goes on writing and reading for another customer."),
     Subject(
         "Ranked search",
         "ranking stems",

@@ -216,8 +216,8 @@ MAIN_ROWS: Final = ("app-calls", "app-served", "app-connect", "app-cluster", "id
 """The rows that `--against` compares by default."""
 
 PUBLISHED_ROWS: Final = (
-    *("app", "app-reads", "app-lone", "search", "ranking", "job-streams", "erasure", "jobs", "workflows-short"),
-    *("reports", "migrations-million", "keyed", "app-partitions", "app-costs", "app-cluster"),
+    *("signed-in", "app", "app-reads", "app-lone", "search", "ranking", "job-streams", "jobs", "workflows-short"),
+    *("reports", "report-loop", "migrations-million", "keyed", "app-partitions", "app-costs", "app-cluster"),
     *("scale-out", "scale-out-queries", "scale-out-steps", "scale-out-nodes", "one-partition"),
     *("one-partition-six", "one-partition-nine", "one-partition-postgresql"),
     *("postgresql", "ledger", "ledger-sizes", "ledger-callers", "cards-latency"),
