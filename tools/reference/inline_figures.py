@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-from tools.reference.measured import COMMANDS, WORKFLOWS, Figure, figures_in, rounded
+from tools.reference.measured import COMMANDS, READS, WORKFLOWS, Figure, figures_in, rounded
 
 PAGES: Final = ("README.md", "docs/operations/advise.md")
 
@@ -33,6 +33,7 @@ def inline_figures(results: Path) -> dict[str, str]:
     saved = figures_in(results)
     checkouts, fix_ms = saved[Figure(_CHECKOUTS)], saved[Figure(f"{_FLEET}: processor time")]
     values = {
+        "reads_speedup": saved[READS.ours] / saved[READS.theirs],
         "commands_speedup": saved[COMMANDS.ours] / saved[COMMANDS.theirs],
         "workflows_speedup": saved[WORKFLOWS.ours] / saved[WORKFLOWS.theirs],
         "checkouts": checkouts,

@@ -48,16 +48,29 @@ def _rates(workload: str, unit: str, peer: str, measure: str) -> Headline:
 _FASTAPI: Final = "FastAPI, asyncpg and PostgreSQL 15"
 _REPORTS: Final = "1,000,000 orders, five reports by app.sql, against PostgreSQL"
 _LOOP: Final = "1,000,000 orders, a sum by a loop in Python, against PostgreSQL"
+_BROWSERS: Final = f"signed-in browsers: {{}}, against {_FASTAPI}, by rate"
 
-COMMANDS: Final = _rates(
-    "Small transactions over HTTP, 64 callers", "commands/s", _FASTAPI, f"app: ropewalk serve, against {_FASTAPI}"
-)
+READS: Final = _rates("Reads by signed-in browsers, on 64 connections", "calls/s", _FASTAPI, _BROWSERS.format("a read"))
+COMMANDS: Final = _rates("Small transactions by the same browsers", "calls/s", _FASTAPI, _BROWSERS.format("a command"))
 WORKFLOWS: Final = _rates(
     "Workflows of three steps, many at once", "runs/s", "DBOS", "workflows: three steps, against DBOS at its best"
 )
 
 HEADLINES: Final = (
+    READS,
     COMMANDS,
+    _rates(
+        "Small transactions inside FastAPI, without a login",
+        "commands/s",
+        _FASTAPI,
+        f"app: inside FastAPI, against {_FASTAPI}",
+    ),
+    _rates(
+        "The same behind a login in `Depends`",
+        "commands/s",
+        _FASTAPI,
+        f"app: inside FastAPI, behind Depends, against {_FASTAPI}",
+    ),
     WORKFLOWS,
     Headline(
         "Five SQL reports on a million orders, under load",
