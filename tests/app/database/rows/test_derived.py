@@ -491,6 +491,55 @@ def test_a_field_is_never_derived_from_a_discarded_value_that_replaces_another(s
             assert (read().slug, read().url) == ("a", "/p/a")
 
 
+def by_class(row):
+    row.slug = row.title.lower()
+    row.url = type(row).PREFIX + row.slug
+
+
+def by_asdict(row):
+    row.slug = row.title.lower()
+    row.url = "/p/" + dataclasses.asdict(row)["slug"]
+
+
+def by_force(row):
+    msgspec.structs.force_setattr(row, "slug", row.title.lower())
+    msgspec.structs.force_setattr(row, "url", "/p/" + row.slug)
+
+
+def checking_the_slug(row):
+    row.slug = row.title.lower()
+    require(row.slug.upper() == row.title)
+    row.url = "/p/" + row.slug
+
+
+@pytest.mark.parametrize(
+    ("style", "hook"),
+    [("dataclass", by_class), ("dataclass", by_asdict), ("struct", by_force), ("after", checking_the_slug)],
+)
+def test_a_hook_that_needs_a_real_row_derives_no_field_from_a_discarded_value(style, hook):
+    cls, make = styled(style, {"id": int, "title": str, "slug": str, "url": str, "items": list[int]}, hook)
+    cls.PREFIX = "/p/"
+    with table_of(cls, derived=["url"]) as (table, do, read):
+        do(lambda: table.add(make(id=1, title="A", slug="", url="", items=[])))
+        do(items=[1])
+        with pytest.raises(Refuse, match=r"derives? `url` from .*`slug`.* add 'slug' to `derived=`"):
+            do(title="B")
+        assert (read().slug, read().url, read().items) == ("a", "/p/a", [1])
+
+
+def test_a_hook_may_use_its_class_beside_a_discarded_assignment():
+    def hook(row):
+        row.price += 5
+        row.total = type(row).RATE * sum(dataclasses.asdict(row)["items"])
+
+    cls, make = styled("dataclass", {"id": int, "price": int, "total": int, "items": list[int]}, hook)
+    cls.RATE = 2
+    with table_of(cls, derived=["total"]) as (table, do, read):
+        do(lambda: table.add(make(id=1, price=100, total=0, items=[])))
+        do(items=[1, 2])
+        assert (read().price, read().total) == (105, 6)
+
+
 @pytest.mark.parametrize("kind", KINDS)
 def test_no_field_of_an_argument_is_derived_from_a_discarded_value(kind):
     def hook(row):

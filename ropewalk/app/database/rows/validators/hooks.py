@@ -11,7 +11,8 @@ listed fields is stored, and all else is discarded. `__init__` runs only when th
 
 Promise:    a hook never replaces a value that the command has given to an unlisted field: the change is refused,
             unless the field has `init=False` and no default, so that the hook has only given it its first value.
-            It is refused too if a listed field comes from a value that a hook has given to an unlisted one.
+            It is refused too if a listed field comes from a value that a hook has given to an unlisted one,
+            or if the trial that would tell fails.
 Not given:  a relation between two fields that the hooks each compute from a third, unless both are listed.
 Checked by: tests/app/database/rows/test_derived.py, tests/app/database/rows/test_undeclared_hooks.py
 """
@@ -167,13 +168,20 @@ def _unstable(form: RecordForm, values: Values, derived: Values) -> set[str]:
     return differing(derived, _second_run(form, values) if derived else {})
 
 
-def _dependents(form: RecordForm, values: Values, derived: Values, sources: frozenset[str]) -> Values:
-    """Return the other values that `derived` fields would get if the hooks could not assign the `sources`."""
+def _dependents(form: RecordForm, values: Values, derived: Values, sources: frozenset[str]) -> Values | None:
+    """Return the other values that `derived` fields would get if the hooks could not assign the `sources`.
+
+    Return None if the hooks fail in that trial.
+    """
     pinned = pinned_run(form.rules, values, sources) if derived else {}
+    if pinned is None:
+        return None
     if not (suspects := differing(derived, pinned) & pinned.keys()):
         return {}
     # Only the pinning may explain a difference, and not the proxy or a clock.
     free, again = (pinned_run(form.rules, values, each) for each in (frozenset(), sources))
+    if free is None or again is None:
+        return None
     return {name: pinned[name] for name in (suspects & differing(free, pinned)) - differing(pinned, again)}
 
 
@@ -248,18 +256,23 @@ class _HookRun:
         derived = {name: result[name] for name in differing(result, self._values) if may_assign(name)}
         given = self._values | {name: each for name, each in valid.items() if not may_assign(name)}
         dependents = _dependents(form, given, derived, frozenset(self._discarded))
-        drifting = {*dependents} if self._rule.refuses_drift else differing(dependents, given)
-        if self._rule.refuses_drift and (growing := _unstable(form, given | self._discarded, derived)):
+        needs_rerun = self._rule.refuses_drift or dependents is None
+        growing = _unstable(form, given | self._discarded, derived) if needs_rerun else set()
+        if dependents is None:
+            verb, drifting = "may derive", derived.keys() - growing
+        else:
+            verb, drifting = "derives", {*dependents} if self._rule.refuses_drift else differing(dependents, given)
+        if self._rule.refuses_drift and growing:
             # A timestamp or a random value differs in any case.
             drifting |= growing - _unstable(form, given, derived)
         if drifting:
             sources, names = (" or ".join(map(each.format, sorted(self._discarded))) for each in ("`{}`", "'{}'"))
             raise ValueError(
-                f"A hook of {form.name} derives `{min(drifting)}` from {sources}, whose new value is discarded. If "
+                f"A hook of {form.name} {verb} `{min(drifting)}` from {sources}, whose new value is discarded. If "
                 f"hooks should set it at every change, add {names} to `derived=`. Otherwise set it only while it is "
                 "empty, or in a field validator, which runs once for each new value"
             )
-        return dependents
+        return dependents or {}
 
     def _check_nested(self, name: str, before: Any, after: Any) -> None:
         """Raise ValueError if the hooks have broken a bound of an object inside a field."""

@@ -7,6 +7,7 @@ Checked by: tests/app/database/rows/test_derived.py
 """
 
 from contextlib import suppress
+from functools import lru_cache
 from types import FunctionType
 from typing import Any, Final
 
@@ -15,24 +16,39 @@ from ropewalk.app.database.rows.models.origins import Values, copied
 from ropewalk.app.database.rows.models.rules import Rules
 
 _STATE: Final = "(state)"
+_CLASS: Final = "(class)"
 
 _LIBRARIES: Final = ("pydantic", "sqlmodel")
 """Their methods need a real row."""
 
 
-def pinned_run(rules: Rules, values: Values, names: frozenset[str]) -> Values:
-    """Return the fields after a run of the hooks in which these are pinned, or none if that fails."""
+def pinned_run(rules: Rules, values: Values, names: frozenset[str]) -> Values | None:
+    """Return the fields after a run of the hooks in which these are pinned, or None if that fails."""
     row_class, given = rules.row_class, _PinnedInput(copied(values))
     given.pinned = pinned = {name: given[name] for name in names if name in given}
 
+    def proxy(of: RowClass, fields: Values) -> Any:
+        return _proxy_class(of.cls)(of, fields, pinned)
+
     def initialized(fields: Values) -> Any:
-        row_class.post_init(row := _PinnedRow(row_class, fields, pinned))
+        row_class.post_init(row := proxy(row_class, fields))
         return row
 
     with suppress(Exception):
-        row = rules.run_stages(given, dict, initialized, lambda twin, fields: _PinnedRow(twin, fields, pinned))
-        return row_class.values(row)
-    return {}
+        return row_class.values(rules.run_stages(given, dict, initialized, proxy))
+    return None
+
+
+@lru_cache(maxsize=256)
+def _proxy_class(cls: type) -> type:
+    return _ProxyType(cls.__name__, (_PinnedRow,), {_CLASS: cls})
+
+
+class _ProxyType(type):
+    """Gives `type(self)` the attributes of the row's class, as `dataclasses.asdict` needs."""
+
+    def __getattr__(cls, name: str) -> Any:
+        return getattr(vars(cls)[_CLASS], name)
 
 
 class _PinnedInput(dict[str, Any]):
