@@ -50,8 +50,12 @@ _REPORTS: Final = "1,000,000 orders, five reports by app.sql, against PostgreSQL
 _LOOP: Final = "1,000,000 orders, a sum by a loop in Python, against PostgreSQL"
 _BROWSERS: Final = f"signed-in browsers: {{}}, against {_FASTAPI}, by rate"
 
-READS: Final = _rates("Reads by signed-in browsers, on 64 connections", "calls/s", _FASTAPI, _BROWSERS.format("a read"))
-COMMANDS: Final = _rates("Small transactions by the same browsers", "calls/s", _FASTAPI, _BROWSERS.format("a command"))
+READS: Final = _rates(
+    "Reads by signed-in browsers, on 64 connections", "calls/s", _FASTAPI, _BROWSERS.format("a read")
+)
+COMMANDS: Final = _rates(
+    "Small transactions by the same browsers", "calls/s", _FASTAPI, _BROWSERS.format("a command")
+)
 WORKFLOWS: Final = _rates(
     "Workflows of three steps, many at once", "runs/s", "DBOS", "workflows: three steps, against DBOS at its best"
 )

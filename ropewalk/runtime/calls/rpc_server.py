@@ -472,9 +472,11 @@ async def _answered(partition: PartitionHandle, asked: wire.LeaderRequest) -> ob
             if name not in INSPECTIONS:
                 raise Rejected(f"Its leader does not offer {name}. Give all nodes the same release and settings.")
             return await INSPECTIONS[name](cast(LocalPartition, partition), question)
-        case wire.Where(follower, readers):
-            if readers and isinstance(partition, LocalPartition) and partition.relief is not None:
+        case wire.Where(follower, readers) if readers and isinstance(partition, LocalPartition):
+            if partition.relief is not None:
                 partition.relief.note_follower(follower, readers, are_queries=True)
+            return await partition.position(readers)
+        case wire.Where():
             return await partition.position()
         case _:
             return None

@@ -9,6 +9,7 @@ from ropewalk.host.linger import LINGER_MAX_S, Linger
 from ropewalk.runtime.partition.group_commit import GroupCommit
 from ropewalk.runtime.partition.local import lead
 from ropewalk.storage.local.memory import MemoryLog
+from ropewalk.storage.local.shared_memory import CommonLog, SharedMemoryLog
 from ropewalk.testing.simulation.concurrent_calls import run_concurrently
 from ropewalk.testing.verdict import Passed
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
@@ -67,6 +68,42 @@ def test_callers_in_a_tight_loop_never_wait(callers):
 def test_callers_that_a_crowd_leaves_behind_wait_at_most_once(callers):
     _, latencies_s = serve(64, callers, load=20)
     assert max(latencies_s[callers:]) == pytest.approx(APPEND_S)
+
+
+class SharedDisk(CommonLog, Disk):
+    pass
+
+
+def confirm(senders, *, queries, load):
+    """Return the number of records that confirm the leader for scattered batches of queries, and the longest wait."""
+    positions, latencies_s, random = set(), [], Random(1)
+
+    async def sender(leader):
+        for _ in range(5 * ROUNDS):
+            await seconds_pass(random.uniform(0, 0.02))
+            began_s = virtual_loop().time()
+            positions.add(await leader.position(queries))
+            latencies_s.append(virtual_loop().time() - began_s)
+
+    async def main():
+        virtual_loop().simulated_load = load
+        storage = await memory(SharedMemoryLog(SharedDisk(), "owner"))
+        async with lead(counter(), storage, IDENTITY, now_ns=virtual_loop().now_ns) as leader:
+            await asyncio.gather(*[sender(leader) for _ in range(senders)])
+
+    run_virtual(main())
+    return len(positions), max(latencies_s)
+
+
+def test_scattered_batches_of_strong_queries_share_records_under_load():
+    (idle_records, idle_s), (busy_records, busy_s) = (confirm(8, queries=12, load=load) for load in (0, 4))
+    assert busy_records < idle_records * 0.7
+    assert idle_s < 2.1 * APPEND_S < busy_s < LINGER_MAX_S + 2.1 * APPEND_S
+
+
+@pytest.mark.parametrize(("senders", "queries"), [(8, 0), (1, 20)])
+def test_single_strong_queries_and_a_lone_sender_of_batches_never_wait(senders, queries):
+    assert confirm(senders, queries=queries, load=20) == confirm(senders, queries=queries, load=0)
 
 
 def test_commands_stay_serializable_under_faults_while_leaders_linger(monkeypatch):
