@@ -157,8 +157,8 @@ class AppDefinitions(ABC):
                 - Hooks see their own assignments, also the discarded ones. A change is refused if a listed field
                   would come from a discarded value, as `self.url = "/p/" + self.slug` does after an assignment to an
                   unlisted `slug`. List that field too, or set it only if it is empty, as in `self.created =
-                  self.created or app.now()`. To tell, Ropewalk runs the hooks again on copies, and refuses if they fail
-                  there.
+                  self.created or app.now()`. To tell, Ropewalk runs the hooks again on copies, and refuses if they
+                  fail there.
                 - Two fields that a hook computes from the same local variable don't depend on each other. List both
                   if they must agree.
                 - A `before` or `wrap` validator gets a dict with the fields' aliases, or with their names if the
