@@ -12,6 +12,7 @@ import msgspec
 
 from ropewalk.runtime.cluster.scale_out import CommandKind, CommandScaling, ScaleOutCosts
 from tools.reference.markdown import table
+from tools.reference.measured import rounded
 
 _WORDS: Final[dict[CommandKind, str]] = {
     "one_row": "commands on one row",
@@ -60,20 +61,20 @@ def capacity_tables(results: Path) -> list[str]:
     """Return the tables of the page on scaling: the costs, the bounds, and the cores for a million writes."""
     measures = _measures_in(results)
     leader, follower, nats = (
-        round(measures[f"app on three nodes: a command's processor time, {part}"]["value"])
+        measures[f"app on three nodes: a command's processor time, {part}"]["value"]
         for part in ("on the leader", "on each follower", "in all NATS servers")
     )
     balanced, keyed = (
-        round(measures[name]["details"]["processor_us"])
+        measures[name]["details"]["processor_us"]
         for name in ("app on three nodes, 64 callers", "keyed machine in plain Python, batches of 1,000")
     )
     costs = [
-        ("an app's command on its leader, with HTTP", f"{leader} µs", "`app-costs`"),
-        ("storing its rows, on each of two followers", f"{follower} µs", "`app-costs`"),
-        ("its share of a record, in three NATS servers", f"{nats} µs", "`app-costs`"),
+        ("an app's command on its leader, with HTTP", f"{rounded(leader)} µs", "`app-costs`"),
+        ("storing its rows, on each of two followers", f"{rounded(follower)} µs", "`app-costs`"),
+        ("its share of a record, in three NATS servers", f"{rounded(nats)} µs", "`app-costs`"),
         (
             "all of this behind a load balancer, with forwarding and smaller records",
-            f"{balanced} µs",
+            f"{rounded(balanced)} µs",
             "`app-cluster`",
         ),
         (
@@ -81,14 +82,14 @@ def capacity_tables(results: Path) -> list[str]:
             f"{measures[_SPANNING]['value']:.1f} times a local one",
             "`app-partitions`",
         ),
-        ("a custom state machine's command in a batch of 1,000, on one node", f"{keyed} µs", "`keyed`"),
+        ("a custom state machine's command in a batch of 1,000, on one node", f"{rounded(keyed)} µs", "`keyed`"),
     ]
     writes = {
         "an app's commands, behind a load balancer": [balanced],
         "an app's commands, sent to their leaders, as `app.connect` does": [leader, follower, follower, nats],
         "batches for a custom state machine, without HTTP and NATS": [keyed] * 3,
     }
-    cores = [(name, " + ".join(map(str, us)), f"{sum(us) / _PLANNED_USE:,.0f}") for name, us in writes.items()]
+    cores = [(name, " + ".join(map(rounded, us)), rounded(sum(us) / _PLANNED_USE)) for name, us in writes.items()]
     return [
         table(("work", "processor time", "row"), costs),
         _bounds_table(costs_in(results), measures),
@@ -103,7 +104,7 @@ def _measures_in(results: Path) -> dict[str, Any]:
 def _bounds_table(costs: ScaleOutCosts, measures: Mapping[str, Any]) -> str:
     rows = []
     for kind, each in costs.kinds.items():
-        rows.append((_WORDS[kind], f"{each.cost:.1f}", *_cells(each.bounds, each.node_bounds), ""))
+        rows.append((_WORDS[kind], _ratio(each.cost), *_cells(each.bounds, each.node_bounds), ""))
         if each.router_cost:
             limit = each.cost / each.router_cost
             rows.append(
@@ -111,7 +112,7 @@ def _bounds_table(costs: ScaleOutCosts, measures: Mapping[str, Any]) -> str:
                     "the same with a router",
                     "",
                     *_cells(each.routed_bounds, each.routed_node_bounds, limit),
-                    f"{limit:.1f}",
+                    _ratio(limit),
                 )
             )
         if two := measures.get(f"upper bound of 8 workers with two routers against one worker: {_WORDS[kind]}"):
@@ -129,4 +130,8 @@ def _bounds_table(costs: ScaleOutCosts, measures: Mapping[str, Any]) -> str:
 
 def _cells(workers: Mapping[int, float], nodes: Mapping[int, float], limit: float = inf) -> list[str]:
     bounds = *map(workers.get, _WORKERS), *map(nodes.get, _NODES)
-    return ["" if each is None else f"{min(each, limit):.1f}" for each in bounds]
+    return ["" if each is None else _ratio(min(each, limit)) for each in bounds]
+
+
+def _ratio(value: float) -> str:
+    return f"{value:.1f}" if value < 10 else rounded(value)
