@@ -59,7 +59,7 @@ def _panel(axes: Axes, points: Sequence[Point], *, of: Callable[[Point], float],
 def _offset(point: Point, *, is_line: bool, is_up: bool) -> tuple[int, int]:
     """Where a number stands from its point, in points of a font: away from lines and from other points."""
     if is_line:
-        return (0, 10) if is_up else (0, -12)
+        return (0, 10) if is_up and point.batch > 1 else (0, -12)
     return (20, 0) if point.batch == 1 else (-20, 0)
 
 
@@ -77,6 +77,8 @@ def _label(axes: Axes, point: Point, value: float, *, colour: str, offset: tuple
 
 
 def _short(value: float) -> str:
+    """Format a figure with two significant digits."""
+    value = float(f"{value:.2g}")
     for unit, size in (("M", 1e6), ("k", 1e3)):
         if value >= size:
             return f"{value / size:.3g} {unit}"
