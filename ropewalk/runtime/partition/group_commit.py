@@ -1,4 +1,4 @@
-"""A busy leader's wait for more calls, messages and Strong queries before a record.
+"""A busy leader's wait for more calls and messages before a record, or for more batches of Strong queries.
 
 On a fast disk, few calls arrive during an append, and the fixed cost of small records takes much of a core. So a
 leader lingers until half of the work that it lately had in progress is waiting. Callers that each wait for a reply

@@ -74,36 +74,49 @@ class SharedDisk(CommonLog, Disk):
     pass
 
 
-def confirm(senders, *, queries, load):
-    """Return the number of records that confirm the leader for scattered batches of queries, and the longest wait."""
-    positions, latencies_s, random = set(), [], Random(1)
+def confirm(senders, *, queries, load, timed=None):
+    """Return the number of records for scattered batches of queries, and their longest wait, or that of `timed`."""
+    positions, latencies_s, random = set(), {}, Random(1)
 
-    async def sender(leader):
+    async def sender(leader, call=None):
         for _ in range(5 * ROUNDS):
             await seconds_pass(random.uniform(0, 0.02))
             began_s = virtual_loop().time()
-            positions.add(await leader.position(queries))
-            latencies_s.append(virtual_loop().time() - began_s)
+            if call:
+                await call(leader)
+            else:
+                positions.add(await leader.position(random.choice(queries)))
+            latencies_s.setdefault(call, []).append(virtual_loop().time() - began_s)
 
     async def main():
         virtual_loop().simulated_load = load
         storage = await memory(SharedMemoryLog(SharedDisk(), "owner"))
         async with lead(counter(), storage, IDENTITY, now_ns=virtual_loop().now_ns) as leader:
-            await asyncio.gather(*[sender(leader) for _ in range(senders)])
+            await asyncio.gather(
+                *[sender(leader) for _ in range(senders)], *([sender(leader, timed)] if timed else [])
+            )
 
     run_virtual(main())
-    return len(positions), max(latencies_s)
+    return len(positions), max(latencies_s[timed])
 
 
 def test_scattered_batches_of_strong_queries_share_records_under_load():
-    (idle_records, idle_s), (busy_records, busy_s) = (confirm(8, queries=12, load=load) for load in (0, 4))
+    (idle_records, idle_s), (busy_records, busy_s) = (confirm(8, queries=[12], load=load) for load in (0, 4))
     assert busy_records < idle_records * 0.7
     assert idle_s < 2.1 * APPEND_S < busy_s < LINGER_MAX_S + 2.1 * APPEND_S
 
 
-@pytest.mark.parametrize(("senders", "queries"), [(8, 0), (1, 20)])
+@pytest.mark.parametrize(("senders", "queries"), [(8, [0]), (1, [2, 64])])
 def test_single_strong_queries_and_a_lone_sender_of_batches_never_wait(senders, queries):
     assert confirm(senders, queries=queries, load=20) == confirm(senders, queries=queries, load=0)
+
+
+@pytest.mark.parametrize(
+    "call", [lambda leader: leader.position(), lambda leader: leader.submit([request(Add("a", 1))])]
+)
+def test_no_command_or_single_query_waits_for_batches_of_queries(call):
+    _, longest_s = confirm(8, queries=[2, 12, 64], load=4, timed=call)
+    assert longest_s < 2.1 * APPEND_S
 
 
 def test_commands_stay_serializable_under_faults_while_leaders_linger(monkeypatch):
