@@ -160,7 +160,7 @@ class AppDefinitions(ABC):
                   self.created or app.now()`. To tell, Ropewalk runs the hooks again on copies, and refuses if they
                   fail there.
                 - Two fields that a hook computes from the same local variable don't depend on each other. List both
-                  if they must agree.
+                  if they must agree. So too if one of them has a time or a random value, which hides its source.
                 - A `before` or `wrap` validator gets a dict with the fields' aliases, or with their names if the
                   class accepts those. A lookup in it finds either. A field with an `AliasPath` has only its name.
             renamed: Only finishes a rename of fields that this option has already begun. Leave it in place, and write

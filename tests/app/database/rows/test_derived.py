@@ -527,6 +527,60 @@ def test_a_hook_that_needs_a_real_row_derives_no_field_from_a_discarded_value(st
         assert (read().slug, read().url, read().items) == ("a", "/p/a", [1])
 
 
+@pytest.mark.parametrize("alias", [None, "Note"])
+@pytest.mark.parametrize("is_from_slug", [True, False])
+def test_an_input_that_is_converted_or_has_aliases_is_tried_too(alias, is_from_slug):
+    class Page(BaseModel):
+        id: int = 1
+        title: str
+        slug: str = ""
+        url: pydantic.HttpUrl | None = None
+        note: str = Field("", alias=alias)
+
+        @model_validator(mode="before")
+        @classmethod
+        def fill(cls, fields):
+            fields["slug"] = fields["title"].lower()
+            fields["url"] = "https://example.com/" + fields["slug" if is_from_slug else "title"]
+            return fields
+
+        @model_validator(mode="after")
+        def check(self):
+            return require(self.url.scheme == "https", self)
+
+    with table_of(Page, derived=["url"]) as (table, do, read):
+        do(lambda: table.add(Page(title="A")))
+        with pytest.raises(Refuse, match="`url` from `slug`") if is_from_slug else nullcontext():
+            do(title="B")
+        assert (read().slug, read().url.path) == ("a", "/a" if is_from_slug else "/B")
+
+
+@pytest.mark.parametrize("is_from_slug", [True, False])
+def test_a_hook_may_use_its_rows_special_methods(is_from_slug):
+    @dataclasses.dataclass
+    class Post:
+        id: int
+        title: str
+        slug: str = ""
+        url: str = ""
+
+        def __iter__(self):
+            return iter(self.title)
+
+        def __str__(self):
+            return self.slug
+
+        def __post_init__(self):
+            self.slug = self.title.lower()
+            self.url = f"/{self}" if is_from_slug else "/" + "".join(self)
+
+    with table_of(Post, derived=["url"]) as (table, do, read):
+        do(lambda: table.add(Post(1, "A")))
+        with pytest.raises(Refuse, match="derives `url` from `slug`") if is_from_slug else nullcontext():
+            do(title="B")
+        assert (read().slug, read().url) == ("a", "/a" if is_from_slug else "/B")
+
+
 def test_a_hook_may_use_its_class_beside_a_discarded_assignment():
     def hook(row):
         row.price += 5

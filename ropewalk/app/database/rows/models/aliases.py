@@ -27,8 +27,10 @@ class Aliases:
 
     def as_input(self, values: Mapping[str, Any]) -> dict[str, Any]:
         """Return the input for fields that are given by name."""
-        data = _Input({self.keys.get(name, name): each for name, each in values.items()})
+        data = Input({self.keys.get(name, name): each for name, each in values.items()})
         data.others = self._others
+        if isinstance(values, Input):
+            data.pinned = self.as_input(values.pinned)
         return data
 
     def by_name(self, data: Any) -> Any:
@@ -47,10 +49,11 @@ def _choices(alias: str | list[Any] | None) -> list[str]:
     return [path[0] for path in (alias if isinstance(alias[0], list) else [alias]) if len(path) == 1]
 
 
-class _Input(dict[str, Any]):
-    """A dict in which `others` are further spellings of keys."""
+class Input(dict[str, Any]):
+    """A dict in which `others` are further spellings of keys, and an assignment to a `pinned` key has no effect."""
 
     others: Mapping[str, str] = {}
+    pinned: Mapping[str, Any] = {}
 
     def __contains__(self, key: Any) -> bool:
         return super().__contains__(self.others.get(key, key))
@@ -59,7 +62,8 @@ class _Input(dict[str, Any]):
         return super().__getitem__(self.others.get(key, key))
 
     def __setitem__(self, key: str, value: Any) -> None:
-        super().__setitem__(self.others.get(key, key), value)
+        key = self.others.get(key, key)
+        super().__setitem__(key, self.pinned.get(key, value))
 
     def __delitem__(self, key: str) -> None:
         super().__delitem__(self.others.get(key, key))
@@ -75,5 +79,5 @@ class _Input(dict[str, Any]):
 
     def copy(self) -> Self:
         data = type(self)(self)
-        data.others = self.others
+        data.others, data.pinned = self.others, self.pinned
         return data

@@ -14,11 +14,13 @@ Promise:    a hook never replaces a value that the command has given to an unlis
             It is refused too if a listed field comes from a value that a hook has given to an unlisted one,
             or if the trial that would tell fails.
 Not given:  a relation between two fields that the hooks each compute from a third, unless both are listed.
+            A check of a listed field that also has a time or a random value.
 Checked by: tests/app/database/rows/test_derived.py, tests/app/database/rows/test_undeclared_hooks.py
 """
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 from ropewalk.app.database.rows.models.constructors import constructed
@@ -44,6 +46,8 @@ from ropewalk.app.database.rows.validators.pinned_fields import pinned_run
 from ropewalk.app.database.rows.validators.validation import Changes, HookRule
 
 USE_FIELD_VALIDATORS: Final = "Hashing and escaping belong in field validators, which run once for each new value"
+
+type _Trial = Callable[[frozenset[str]], Values | None]
 
 
 class DeclaredHooks(HookRule):
@@ -168,18 +172,18 @@ def _unstable(form: RecordForm, values: Values, derived: Values) -> set[str]:
     return differing(derived, _second_run(form, values) if derived else {})
 
 
-def _dependents(form: RecordForm, values: Values, derived: Values, sources: frozenset[str]) -> Values | None:
+def _dependents(trial: _Trial, derived: Values, sources: frozenset[str]) -> Values | None:
     """Return the other values that `derived` fields would get if the hooks could not assign the `sources`.
 
     Return None if the hooks fail in that trial.
     """
-    pinned = pinned_run(form.rules, values, sources) if derived else {}
+    pinned = trial(sources) if derived else {}
     if pinned is None:
         return None
     if not (suspects := differing(derived, pinned) & pinned.keys()):
         return {}
     # Only the pinning may explain a difference, and not the proxy or a clock.
-    free, again = (pinned_run(form.rules, values, each) for each in (frozenset(), sources))
+    free, again = trial(frozenset()), trial(sources)
     if free is None or again is None:
         return None
     return {name: pinned[name] for name in (suspects & differing(free, pinned)) - differing(pinned, again)}
@@ -220,6 +224,7 @@ class _HookRun:
         )
         self._protected = set() if self._is_upgraded else changes.by_command
         self._valid: Values | None = None
+        self._unvalidated: Values = {}
         self._discarded: Values = {}
 
     def _has_skipped_validators(self, seen: Seen) -> bool:
@@ -255,11 +260,13 @@ class _HookRun:
         form, may_assign = self._form, self._rule.may_assign
         derived = {name: result[name] for name in differing(result, self._values) if may_assign(name)}
         given = self._values | {name: each for name, each in valid.items() if not may_assign(name)}
-        dependents = _dependents(form, given, derived, frozenset(self._discarded))
+        trial = partial(pinned_run, form.rules, given, validate=partial(self._as_validated, valid))
+        dependents = _dependents(trial, derived, frozenset(self._discarded))
         needs_rerun = self._rule.refuses_drift or dependents is None
-        growing = _unstable(form, given | self._discarded, derived) if needs_rerun else set()
+        again = _second_run(form, given | self._discarded) if derived and needs_rerun else {}
+        growing = differing(derived, again)
         if dependents is None:
-            verb, drifting = "may derive", derived.keys() - growing
+            verb, drifting = "may derive", derived.keys() - (growing & again.keys())
         else:
             verb, drifting = "derives", {*dependents} if self._rule.refuses_drift else differing(dependents, given)
         if self._rule.refuses_drift and growing:
@@ -273,6 +280,11 @@ class _HookRun:
                 "empty, or in a field validator, which runs once for each new value"
             )
         return dependents or {}
+
+    def _as_validated(self, valid: Values, fields: Values) -> Values:
+        """Return a trial's fields, with the `valid` form of each value that the real run has had too."""
+        equal = (fields.keys() & valid.keys()) - differing(fields, self._unvalidated)
+        return fields | copied({name: valid[name] for name in equal})
 
     def _check_nested(self, name: str, before: Any, after: Any) -> None:
         """Raise ValueError if the hooks have broken a bound of an object inside a field."""
@@ -288,7 +300,7 @@ class _HookRun:
                 raise located(error, name) from error
 
     def _after_field_validators(self, given: Values) -> Values:
-        form, row = self._form, self._row
+        form, row, self._unvalidated = self._form, self._row, given
         if not form.row_class.has_extras:
             given = {name: each for name, each in given.items() if name in form.fields}
         values = self._merged(self._values, given, keeps_all=self._lacks_validators)

@@ -2,18 +2,19 @@
 
 If another field then gets another value, the hooks compute it from one of those assignments.
 
-Not given:  following a value that a hook passes on in a variable, or in a copy of its input.
+Not given:  following a value that a hook passes on in a variable or in a new dict, or mixes with a time.
 Checked by: tests/app/database/rows/test_derived.py
 """
 
 from contextlib import suppress
-from functools import lru_cache
+from functools import lru_cache, partialmethod
 from types import FunctionType
 from typing import Any, Final
 
+from ropewalk.app.database.rows.models.aliases import Input
 from ropewalk.app.database.rows.models.classes import RowClass
 from ropewalk.app.database.rows.models.origins import Values, copied
-from ropewalk.app.database.rows.models.rules import Rules
+from ropewalk.app.database.rows.models.rules import Rules, Stage
 
 _STATE: Final = "(state)"
 _CLASS: Final = "(class)"
@@ -21,10 +22,15 @@ _CLASS: Final = "(class)"
 _LIBRARIES: Final = ("pydantic", "sqlmodel")
 """Their methods need a real row."""
 
+_SPECIAL_METHODS: Final = "iter len bool contains getitem str repr format eq lt hash"
 
-def pinned_run(rules: Rules, values: Values, names: frozenset[str]) -> Values | None:
-    """Return the fields after a run of the hooks in which these are pinned, or None if that fails."""
-    row_class, given = rules.row_class, _PinnedInput(copied(values))
+
+def pinned_run(rules: Rules, values: Values, names: frozenset[str], validate: Stage) -> Values | None:
+    """Return the fields after a run of the hooks in which these are pinned, or None if that fails.
+
+    `validate` stands for the field validators.
+    """
+    row_class, given = rules.row_class, Input(copied(values))
     given.pinned = pinned = {name: given[name] for name in names if name in given}
 
     def proxy(of: RowClass, fields: Values) -> Any:
@@ -35,13 +41,19 @@ def pinned_run(rules: Rules, values: Values, names: frozenset[str]) -> Values | 
         return row
 
     with suppress(Exception):
-        return row_class.values(rules.run_stages(given, dict, initialized, proxy))
+        return row_class.values(rules.run_stages(given, validate, initialized, proxy))
     return None
 
 
 @lru_cache(maxsize=256)
 def _proxy_class(cls: type) -> type:
-    return _ProxyType(cls.__name__, (_PinnedRow,), {_CLASS: cls})
+    names = [f"__{each}__" for each in _SPECIAL_METHODS.split()]
+    methods = {name: partialmethod(_forward, name) for name in names if getattr(cls, name, None)}
+    return _ProxyType(cls.__name__, (_PinnedRow,), {_CLASS: cls, **methods})
+
+
+def _forward(proxy: object, name: str, *arguments: Any) -> Any:
+    return getattr(proxy, name)(*arguments)
 
 
 class _ProxyType(type):
@@ -49,15 +61,6 @@ class _ProxyType(type):
 
     def __getattr__(cls, name: str) -> Any:
         return getattr(vars(cls)[_CLASS], name)
-
-
-class _PinnedInput(dict[str, Any]):
-    """The input of a `before` or `wrap` validator."""
-
-    pinned: Values
-
-    def __setitem__(self, name: str, value: Any) -> None:
-        super().__setitem__(name, self.pinned.get(name, value))
 
 
 class _PinnedRow:
