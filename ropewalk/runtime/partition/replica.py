@@ -392,7 +392,8 @@ class Replica:
         self.current_at_s = max(self.current_at_s, current_at_s)
         if not self.may_tell.is_set():
             await self.may_tell.wait()
-            self._check_open()
+        # If the replica has stopped meanwhile, its successor may have deleted its files.
+        self._check_open()
 
     @property
     def age_s(self) -> float:

@@ -72,6 +72,28 @@ def test_a_strong_read_asks_the_log_how_far_it_goes() -> None:
     run(body)
 
 
+def test_a_read_whose_wait_outlasts_its_replica_is_refused():
+    async def main():
+        log, may_answer = WatchedLog(), asyncio.Event()
+
+        async def last_slowly():
+            position = await GatedLog.last(log)
+            await may_answer.wait()
+            return position
+
+        storage = (await MemoryEngine().open("counter", 0))._replace(log=log)
+        async with lead(counter(), storage, Identity("counter", 0, b"w" * 16), now_ns=time.time_ns) as leader:
+            log.last = last_slowly
+            reading = asyncio.create_task(value(leader, STRONG))
+            await turns()
+            del log.last
+        may_answer.set()
+        with pytest.raises(NotAccepted):
+            await reading
+
+    asyncio.run(main())
+
+
 def test_a_strong_read_goes_past_a_late_repeat_in_the_log() -> None:
     async def body(leader: LocalPartition, log: WatchedLog) -> None:
         await leader.submit([request(Add("a", 1))])
