@@ -22,13 +22,18 @@ class Row:
     group: int = 0
 
 
-def restarted(count, fatal, *, idle_starts=0):
+def restarted(count, fatal, *, idle_starts=0, sets_limit=False):
     """Enqueue commands, and restart the partition until it stays up. Return its crashes, rows and dead letters."""
     app, engine, crashes = App("shop"), MemoryEngine(), []
     rows = app.table(Row)
 
+    @app.job(per="id")
+    def remind(id: int) -> None: ...
+
     @app.command
     def work(id: int) -> None:
+        if sets_limit and id in fatal:
+            remind.limit(id, at_once=1)
         if id in fatal or len(crashes) < idle_starts:
             crashes.append(id)
             raise Bug("This stops the partition before its record is written, as a crash would.")
@@ -44,6 +49,8 @@ def restarted(count, fatal, *, idle_starts=0):
         async with app.open(engine, clock_ns=now_ns):
             await order.call()
         for _ in range(20):
+            # As on a node, the queue opens after the app's partition.
+            app.code.queue_takes_limits = lambda opens_ns=now_ns() + 10**8: now_ns() >= opens_ns
             storage = await engine.open("shop", 0)
             machine = service.machine(storage.shelf, service.places[0])
             async with lead(machine, storage, Identity("shop", 0, bytes(16)), now_ns=now_ns) as leader:
@@ -63,6 +70,12 @@ def test_only_the_commands_that_end_their_process_become_dead_letters(count, fat
     assert stored == set(range(count)) - fatal
     assert len(crashes) == 2 + 3 * len(fatal)
     assert ["work has ended or hung its process" in each for each in letters] == [True] * len(fatal)
+
+
+def test_so_does_one_that_sets_a_limit_first():
+    _, stored, [letter] = restarted(3, {1}, sets_limit=True)
+    assert stored == {0, 2}
+    assert "work has ended or hung its process" in letter
 
 
 def test_sound_commands_survive_crashes_with_another_cause():
