@@ -50,7 +50,8 @@ def restarted(count, fatal, *, idle_starts=0, sets_limit=False):
             await order.call()
         for _ in range(20):
             # As on a node, the queue opens after the app's partition.
-            app.code.queue_takes_limits = lambda opens_ns=now_ns() + 10**8: now_ns() >= opens_ns
+            opens_ns = now_ns() + 10**8
+            app.code.queue_takes_limits = lambda opens_ns=opens_ns: now_ns() >= opens_ns
             storage = await engine.open("shop", 0)
             machine = service.machine(storage.shelf, service.places[0])
             async with lead(machine, storage, Identity("shop", 0, bytes(16)), now_ns=now_ns) as leader:
