@@ -15,6 +15,9 @@ from ropewalk.advice.workload import Workload
 LINES_MAX: Final = 24
 COLUMNS_MAX: Final = 100
 
+_REMEDIES_MAX: Final = 3
+"""More conflicts fit the screen only without their remedies, which the details have."""
+
 _FOOTER: Final = "--details adds all reasons, sources, failure modes and speeds. --set KEY=VALUE tries another value."
 _MAIN_RULES: Final = {
     *(rule.name for rule in (*PLACEMENT, *PARTITIONS)),
@@ -41,8 +44,9 @@ def summary(workload: Workload, advice: Advice) -> list[str]:
 def _paragraphs(workload: Workload, advice: Advice) -> Iterator[tuple[int, list[str]]]:
     """Yield each paragraph's lines with its rank, where 0 is the most important."""
     yield 0, [f"{_clipped(advice.name, 30)} (profile {_clipped(advice.profile, 28)})"]
+    has_room = len(advice.contradictions) <= _REMEDIES_MAX
     for each in advice.contradictions:
-        yield 1, _labelled("Conflict", f"{each.text} {each.ways_out}")
+        yield 1, _labelled("Conflict", f"{each.text} {each.ways_out}" if has_room else each.text)
     yield 9, [""]
     yield (
         0,

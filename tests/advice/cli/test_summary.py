@@ -12,11 +12,17 @@ from tests.advice.workloads import answers
 from tests.cli.running import ROOT
 
 MANY = [{"name": "a long name\n" * 20, "checks": True}] * 40
+FIVE_CONFLICTS = {
+    "operations": [{"name": "a", "checks": True}] * 3,
+    **{"writes_per_s": 77_000, "reads_per_s": 770_000, "peak_over_mean": 1, "job_share": 1, "hottest_key": 1},
+    **{"write_pause_s": 0, "write_regions": 3, "database_people": 0},
+}
 
 
 @settings(max_examples=20, deadline=None)
 @given(answers())
 @example({"operations": MANY, "write_pause_s": 0, "write_regions": 9, "writes_per_s": 1e15, "hottest_key": 1})
+@example(FIVE_CONFLICTS)
 def test_the_summary_fits_one_screen_and_keeps_what_matters_most(stated: dict[str, Any]) -> None:
     workload = workload_of(stated, name="x" * 300)
     advice = advise(workload, TYPICAL)
