@@ -82,14 +82,14 @@ def test_a_read_whose_wait_outlasts_its_replica_is_refused():
             return position
 
         storage = (await MemoryEngine().open("counter", 0))._replace(log=log)
-        async with lead(counter(), storage, Identity("counter", 0, b"w" * 16), now_ns=time.time_ns) as leader:
-            log.last = last_slowly
-            reading = asyncio.create_task(value(leader, STRONG))
-            await turns()
-            del log.last
-        may_answer.set()
-        with pytest.raises(NotAccepted):
-            await reading
+        async with asyncio.TaskGroup() as tasks:
+            async with lead(counter(), storage, Identity("counter", 0, b"w" * 16), now_ns=time.time_ns) as leader:
+                log.last = last_slowly
+                reading = tasks.create_task(refusal(leader, STRONG))
+                await turns()
+                del log.last
+            may_answer.set()
+        assert "counter/0" in reading.result()
 
     asyncio.run(main())
 
