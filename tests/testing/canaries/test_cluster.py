@@ -53,7 +53,7 @@ def test_a_log_that_answers_before_its_quorum_has_the_record(monkeypatch: pytest
 def test_a_leader_that_trusts_its_own_end_of_the_log(monkeypatch: pytest.MonkeyPatch) -> None:
     """Two nodes show it without chance: one is deposed, and has not noticed."""
 
-    async def newest(leader: Any, queries: int) -> Position:
+    async def newest(leader: Any, queries: int = 0) -> Position:
         return Position(leader._partition.applied.position)
 
     monkeypatch.setattr(Leader, "newest", newest)
