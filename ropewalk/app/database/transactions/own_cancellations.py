@@ -50,5 +50,4 @@ class _Cancellation(msgspec.Struct, frozen=True):
 def send_if_own(transaction: Transaction, run_id: str, cancellation: Message) -> None:
     """Send a cancellation to the log of a run's start, if the command has enqueued that run without a key."""
     if transaction.view is not None and transaction.sent:
-        transaction.before_commit = transaction.before_commit or []
-        transaction.before_commit.append(_Cancellation(transaction, run_id, cancellation, len(transaction.sent)))
+        transaction.on_commit(_Cancellation(transaction, run_id, cancellation, len(transaction.sent)))

@@ -155,8 +155,7 @@ class _Cascade:
                 walk.run(walk._apply(table, key, child, index, remaining))
 
         if earlier:
-            transaction.before_commit = transaction.before_commit or []
-            transaction.before_commit.append(apply)
+            transaction.on_commit(apply)
 
 
 def _references_below(

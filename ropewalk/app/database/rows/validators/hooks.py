@@ -262,17 +262,8 @@ class _HookRun:
         given = self._values | {name: each for name, each in valid.items() if not may_assign(name)}
         trial = partial(pinned_run, form.rules, given, validate=partial(self._as_validated, valid))
         dependents = _dependents(trial, derived, frozenset(self._discarded))
-        needs_rerun = self._rule.refuses_drift or dependents is None
-        again = _second_run(form, given | self._discarded) if derived and needs_rerun else {}
-        growing = differing(derived, again)
-        if dependents is None:
-            verb, drifting = "may derive", derived.keys() - (growing & again.keys())
-        else:
-            verb, drifting = "derives", {*dependents} if self._rule.refuses_drift else differing(dependents, given)
-        if self._rule.refuses_drift and growing:
-            # A timestamp or a random value differs in any case.
-            drifting |= growing - _unstable(form, given, derived)
-        if drifting:
+        if drifting := self._drifting(given, derived, dependents):
+            verb = "may derive" if dependents is None else "derives"
             sources, names = (" or ".join(map(each.format, sorted(self._discarded))) for each in ("`{}`", "'{}'"))
             raise ValueError(
                 f"A hook of {form.name} {verb} `{min(drifting)}` from {sources}, whose new value is discarded. If "
@@ -280,6 +271,18 @@ class _HookRun:
                 "empty, or in a field validator, which runs once for each new value"
             )
         return dependents or {}
+
+    def _drifting(self, given: Values, derived: Values, dependents: Values | None) -> set[str]:
+        """Return the `derived` fields for which the change is refused. `dependents` is None if their trial failed."""
+        if dependents is not None and not self._rule.refuses_drift:
+            return differing(dependents, given)
+        again = _second_run(self._form, given | self._discarded) if derived else {}
+        growing = differing(derived, again)
+        drifting = derived.keys() - (growing & again.keys()) if dependents is None else {*dependents}
+        if self._rule.refuses_drift and growing:
+            # A timestamp or a random value differs in any case.
+            drifting |= growing - _unstable(self._form, given, derived)
+        return drifting
 
     def _as_validated(self, valid: Values, fields: Values) -> Values:
         """Return a trial's fields, with the `valid` form of each value that the real run has had too."""
