@@ -1,9 +1,11 @@
 """With `derived=`, hooks run once for each change, and only their assignments to the listed fields are stored."""
 
 import dataclasses
+import operator
 import random
 from contextlib import nullcontext
 from copy import deepcopy
+from datetime import UTC, datetime
 from decimal import Decimal
 from functools import cached_property, partial
 from itertools import count
@@ -553,6 +555,58 @@ def test_an_input_that_is_converted_or_has_aliases_is_tried_too(alias, is_from_s
         with pytest.raises(Refuse, match="`url` from `slug`") if is_from_slug else nullcontext():
             do(title="B")
         assert (read().slug, read().url.path) == ("a", "/a" if is_from_slug else "/B")
+
+
+@pytest.mark.parametrize("update", [lambda fields, new: fields.update(**new), operator.ior], ids=["update", "|="])
+def test_an_update_of_the_input_counts_as_an_assignment(update):
+    class Page(BaseModel):
+        id: int = 1
+        title: str
+        slug: str = ""
+        url: str = ""
+
+        @model_validator(mode="before")
+        @classmethod
+        def fill(cls, fields):
+            update(fields, {"slug": fields["title"].lower()})
+            update(fields, {"url": "/p/" + fields["slug"]})
+            return fields
+
+    with table_of(Page, derived=["url"]) as (table, do, read):
+        do(lambda: table.add(Page(title="A")))
+        with pytest.raises(Refuse, match="derives `url` from `slug`"):
+            do(title="B")
+        assert (read().slug, read().url) == ("a", "/p/a")
+
+
+def test_a_hook_may_give_a_time_as_text_beside_a_discarded_assignment():
+    seconds = count()
+
+    class Cart(BaseModel):
+        id: int = 1
+        items: list[int]
+        total: int = 0
+        token: int = 0
+        updated: datetime | None = None
+
+        @model_validator(mode="before")
+        @classmethod
+        def stamp(cls, fields):
+            fields["token"] = next(seconds)
+            fields["updated"] = datetime.fromtimestamp(next(seconds), UTC).isoformat()
+            return fields
+
+        @model_validator(mode="after")
+        def add_up(self):
+            self.total = sum(self.items) if self.updated.year == 1970 else 0
+            return self
+
+    with table_of(Cart, derived=["total", "updated"]) as (table, do, read):
+        do(lambda: table.add(Cart(items=[1])))
+        before = read()
+        do(items=[1, 2])
+        assert (read().total, read().token) == (3, before.token)
+        assert read().updated > before.updated
 
 
 @pytest.mark.parametrize("is_from_slug", [True, False])

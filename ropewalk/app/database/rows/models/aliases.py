@@ -68,6 +68,14 @@ class Input(dict[str, Any]):
     def __delitem__(self, key: str) -> None:
         super().__delitem__(self.others.get(key, key))
 
+    def __ior__(self, other: Any) -> Self:  # type: ignore[override, misc]
+        self.update(other)
+        return self
+
+    def update(self, other: Any = (), /, **fields: Any) -> None:
+        for key, value in dict(other, **fields).items():
+            self[key] = value
+
     def get(self, key: str, default: Any = None) -> Any:
         return super().get(self.others.get(key, key), default)
 

@@ -285,9 +285,13 @@ class _HookRun:
         return drifting
 
     def _as_validated(self, valid: Values, fields: Values) -> Values:
-        """Return a trial's fields, with the `valid` form of each value that the real run has had too."""
-        equal = (fields.keys() & valid.keys()) - differing(fields, self._unvalidated)
-        return fields | copied({name: valid[name] for name in equal})
+        """Return a trial's fields, in the `valid` form if the real run has had their values, or else converted."""
+        form, others = self._form, differing(fields, self._unvalidated)
+        fields = fields | copied({name: valid[name] for name in (fields.keys() & valid.keys()) - others})
+        for name in others & form.fields.keys() - form.rules.custom:
+            with suppress(ValueError):
+                fields[name] = converted(self._forms, form, name, fields[name])
+        return fields
 
     def _check_nested(self, name: str, before: Any, after: Any) -> None:
         """Raise ValueError if the hooks have broken a bound of an object inside a field."""
