@@ -310,6 +310,7 @@ class Replica:
         for found in machine.keys(after=after, limit=limit):
             page = found
             await asyncio.sleep(0)
+            self._check_open()
         return page, reached.position
 
     def events(self, after: int, *, limit: int = EVENTS_READ_MAX) -> list[NumberedEvent]:

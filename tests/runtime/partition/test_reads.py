@@ -94,6 +94,26 @@ def test_a_read_whose_wait_outlasts_its_replica_is_refused():
     asyncio.run(main())
 
 
+def test_so_is_a_list_of_keys():
+    async def main():
+        storage, machine, steps = await MemoryEngine().open("counter", 0), counter(), []
+
+        def keys(after, limit):
+            while len(steps) < 10_000:
+                steps.append(after)
+                yield ["a"]
+
+        machine.keys = keys
+        async with lead(machine, storage, Identity("counter", 0, b"w" * 16), now_ns=time.time_ns) as leader:
+            listing = asyncio.create_task(leader.keys(after=None, limit=10))
+            await turns()
+        assert steps
+        with pytest.raises(NotAccepted):
+            await listing
+
+    asyncio.run(main())
+
+
 def test_a_strong_read_goes_past_a_late_repeat_in_the_log() -> None:
     async def body(leader: LocalPartition, log: WatchedLog) -> None:
         await leader.submit([request(Add("a", 1))])
