@@ -34,6 +34,7 @@ from ropewalk.app.database.store.schema import (
     REWRITTEN,
     ROUTES,
     SCHEMA,
+    TAKES_LIMITS,
     TIMER_HOLD,
     UNFIT_END,
     UNFIT_TABLES,
@@ -127,7 +128,7 @@ class ShareCopy(msgspec.Struct, array_like=True):
         if shares.before.partitions == 1:
             store.put(ROUTES, NO_ROUTES)
         counts = [COUNTS + prefix for prefix, rule in shares.rules.items() if rule is ShareRule.REPLICATED]
-        gates = EVENT_GATE, LINK_GATE, BROKEN_TABLES, OPEN_TRANSACTION
+        gates = EVENT_GATE, LINK_GATE, BROKEN_TABLES, OPEN_TRANSACTION, TAKES_LIMITS
         common_keys = SCHEMA, ORIGIN, COMPAT, KEY_EPOCH, ID_KEY, ROUTES, TIMER_HOLD, DELETIONS, *gates, *counts
         common = [(key, value) for key in common_keys if (value := store.get(key))]
         common += store.items(UNFIT_TABLES, UNFIT_END)

@@ -12,6 +12,7 @@ from uuid import UUID
 import pytest
 
 from ropewalk import App, Flow, Refuse, open_node
+from ropewalk.app.database.store.schema import TAKES_LIMITS
 from ropewalk.app.errors import AppUsageError
 from ropewalk.app.node.background import limit_gate
 from ropewalk.app.node.local_backend import EmbeddedBackend
@@ -20,12 +21,19 @@ from ropewalk.coordination.jobs.machine import JobMachine
 from ropewalk.coordination.jobs.state import LANE_ROWS, lane_key
 from ropewalk.errors import NotAccepted
 from ropewalk.runtime.cluster import Placement
+from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.storage.local.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.app.callables.jobs import test_job_shards
 from tests.app.state_machine.spanning_commands.test_rerouting import network  # noqa: F401
 from tests.effects.machines import pause
 from tests.support.splitting import split
+
+
+@dataclass
+class Subscription:
+    id: str
+    months: int = 1
 
 
 @dataclass
@@ -191,6 +199,44 @@ def test_a_limit_is_not_accepted_while_the_queue_has_an_earlier_version(tmp_path
         for id_ in m.file.call_sync("ada", 4):
             m.extract.run_with_id(id_).result_sync()
     assert m.most_running() == {"ada": 1}
+
+
+@pytest.mark.parametrize("partitions", [1, 3])
+def test_overdue_commands_keep_their_order_at_a_start_though_one_sets_a_limit(partitions):
+    app, engine = App("claims", partitions=partitions), MemoryEngine()
+    plans = app.table(Subscription)
+
+    @app.job(per="tenant")
+    def extract(tenant: str) -> None: ...
+
+    @app.command(partition_by="tenant")
+    def subscribe(tenant: str) -> None:
+        extract.limit(tenant, at_once=1)
+        plans.add(Subscription(tenant))
+
+    @app.command(partition_by="tenant")
+    def renew(tenant: str) -> None:
+        plans[tenant].months += 1
+
+    @app.command(partition_by="tenant")
+    def order(tenant: str) -> None:
+        subscribe.using(after=timedelta(seconds=5)).enqueue(tenant)
+        renew.using(after=timedelta(seconds=6)).enqueue(tenant)
+
+    @app.query
+    def months() -> list[int]:
+        return [each.months for each in plans.all()]
+
+    async def main():
+        async with app.open(engine, clock_ns=virtual_loop().now_ns):
+            await order.call("ada")
+        await asyncio.sleep(10)
+        async with app.open(engine, clock_ns=virtual_loop().now_ns):
+            await asyncio.sleep(5)
+            return await months.call()
+
+    assert run_virtual(main()) == [2]
+    assert TAKES_LIMITS == b"hj"
 
 
 def test_an_unexpected_error_in_the_check_of_the_queues_version_admits_no_limit(tmp_path, monkeypatch, caplog):
