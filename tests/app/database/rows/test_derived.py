@@ -557,7 +557,17 @@ def test_an_input_that_is_converted_or_has_aliases_is_tried_too(alias, is_from_s
         assert (read().slug, read().url.path) == ("a", "/a" if is_from_slug else "/B")
 
 
-@pytest.mark.parametrize("update", [lambda fields, new: fields.update(**new), operator.ior], ids=["update", "|="])
+def by_keywords(fields, new):
+    fields.update(**new)
+
+
+def as_defaults(fields, new):
+    for name, value in new.items():
+        fields.pop(name, None)
+        fields.setdefault(name, value)
+
+
+@pytest.mark.parametrize("update", [by_keywords, operator.ior, as_defaults])
 def test_an_update_of_the_input_counts_as_an_assignment(update):
     class Page(BaseModel):
         id: int = 1
@@ -588,10 +598,12 @@ def test_a_hook_may_give_a_time_as_text_beside_a_discarded_assignment():
         total: int = 0
         token: int = 0
         updated: datetime | None = None
+        places: list[int] = []
 
         @model_validator(mode="before")
         @classmethod
         def stamp(cls, fields):
+            fields["places"] = (place for place, _ in enumerate(fields["items"]))
             fields["token"] = next(seconds)
             fields["updated"] = datetime.fromtimestamp(next(seconds), UTC).isoformat()
             return fields
@@ -601,11 +613,11 @@ def test_a_hook_may_give_a_time_as_text_beside_a_discarded_assignment():
             self.total = sum(self.items) if self.updated.year == 1970 else 0
             return self
 
-    with table_of(Cart, derived=["total", "updated"]) as (table, do, read):
+    with table_of(Cart, derived=["total", "updated", "places"]) as (table, do, read):
         do(lambda: table.add(Cart(items=[1])))
         before = read()
         do(items=[1, 2])
-        assert (read().total, read().token) == (3, before.token)
+        assert (read().total, read().places, read().token) == (3, [0, 1], before.token)
         assert read().updated > before.updated
 
 

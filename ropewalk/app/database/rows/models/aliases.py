@@ -83,7 +83,9 @@ class Input(dict[str, Any]):
         return super().pop(self.others.get(key, key), *default)
 
     def setdefault(self, key: str, default: Any = None) -> Any:
-        return super().setdefault(self.others.get(key, key), default)
+        if key not in self:
+            self[key] = default
+        return self[key]
 
     def copy(self) -> Self:
         data = type(self)(self)

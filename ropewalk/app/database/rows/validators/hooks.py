@@ -289,7 +289,7 @@ class _HookRun:
         form, others = self._form, differing(fields, self._unvalidated)
         fields = fields | copied({name: valid[name] for name in (fields.keys() & valid.keys()) - others})
         for name in others & form.fields.keys() - form.rules.custom:
-            with suppress(ValueError):
+            with suppress(TypeError, ValueError):
                 fields[name] = converted(self._forms, form, name, fields[name])
         return fields
 
