@@ -12,7 +12,7 @@ from uuid import UUID
 import pytest
 
 from ropewalk import App, Flow, Refuse, open_node
-from ropewalk.app.database.store.schema import TAKES_LIMITS
+from ropewalk.app.database.transactions.limits_note import may_set_limits
 from ropewalk.app.errors import AppUsageError
 from ropewalk.app.node.background import limit_gate
 from ropewalk.app.node.local_backend import EmbeddedBackend
@@ -201,12 +201,12 @@ def test_a_limit_is_not_accepted_while_the_queue_has_an_earlier_version(tmp_path
     assert m.most_running() == {"ada": 1}
 
 
-@pytest.mark.parametrize("partitions", [1, 3])
-def test_overdue_commands_keep_their_order_at_a_start_though_one_sets_a_limit(partitions):
-    app, engine = App("claims", partitions=partitions), MemoryEngine()
+@pytest.mark.parametrize(("partitions", "is_own_job"), [(1, True), (3, True), (1, False)])
+def test_overdue_commands_keep_their_order_at_a_start_though_one_sets_a_limit(partitions, is_own_job):
+    app, other, engine = App("claims", partitions=partitions), App("documents"), MemoryEngine()
     plans = app.table(Subscription)
 
-    @app.job(per="tenant")
+    @(app if is_own_job else other).job(per="tenant")
     def extract(tenant: str) -> None: ...
 
     @app.command(partition_by="tenant")
@@ -228,15 +228,20 @@ def test_overdue_commands_keep_their_order_at_a_start_though_one_sets_a_limit(pa
         return [each.months for each in plans.all()]
 
     async def main():
-        async with app.open(engine, clock_ns=virtual_loop().now_ns):
+        async with app.open(engine, clock_ns=virtual_loop().now_ns, together=[other]):
             await order.call("ada")
         await asyncio.sleep(10)
-        async with app.open(engine, clock_ns=virtual_loop().now_ns):
+        async with app.open(engine, clock_ns=virtual_loop().now_ns, together=[other]):
             await asyncio.sleep(5)
             return await months.call()
 
     assert run_virtual(main()) == [2]
-    assert TAKES_LIMITS == b"hj"
+
+
+def test_the_stored_note_counts_only_for_the_apps_that_it_names():
+    transaction = SimpleNamespace(store={b"hj": b"\x91\xa6claims"}, view=None)
+    apps = [SimpleNamespace(name=name, queue_takes_limits=lambda: False) for name in ("claims", "documents")]
+    assert [may_set_limits(transaction, each) for each in apps] == [True, False]
 
 
 def test_an_unexpected_error_in_the_check_of_the_queues_version_admits_no_limit(tmp_path, monkeypatch, caplog):
