@@ -99,6 +99,7 @@ class _Timer(NamedTuple):
     enqueuer: Replayed
     home: int | None
     due_ns: int
+    is_undelayed: bool
     ran: Replayed
 
 
@@ -177,17 +178,21 @@ def _timers(history: GeneratedHistory) -> Iterator[_Timer]:
         for key, value in each.effects.store.writes.items():
             if value and key.startswith(QUEUE) and key in ran:
                 home = _home(ran[key] if ran[key].run.call.name == "hinted" else each)
-                yield _Timer(each, home, queue.due_ns_of(key), ran[key])
+                yield _Timer(each, home, queue.due_ns_of(key), queue.ENQUEUED.decode(value).is_undelayed, ran[key])
 
 
 def _reversed_timers(history: GeneratedHistory) -> Iterator[tuple[Replayed, Replayed, str]]:
-    """Yield the enqueuers of two timers with one home that ran in reverse. A deferred one may be passed."""
+    """Yield the enqueuers of two timers with one home that ran in reverse.
+
+    A deferred one may be passed. While one awaits events, only a command without a delay may pass it.
+    """
     for first, second in combinations(_timers(history), 2):
         is_reversed = first.due_ns <= second.due_ns and first.ran.at > second.ran.at
         if (
             is_reversed
             and None is not first.home == second.home
             and first.ran.run.timer not in history.recording.deferred
+            and not (history.awaits_events and second.is_undelayed and not first.is_undelayed)
         ):
             text = f"timer #{second.ran.at} of #{second.enqueuer.at} passes #{first.ran.at} of #{first.enqueuer.at}"
             yield first.enqueuer, second.enqueuer, text

@@ -20,6 +20,10 @@ def test_versions_that_lack_a_new_field_are_compared_with_its_default():
     assert violations(history) == {}
 
 
+def test_a_command_without_a_delay_may_pass_a_timer_that_awaits_events():
+    assert violations(GeneratedHistory(32)) == {}
+
+
 def test_a_seed_repeats_its_history():
     first, second = GeneratedHistory(9), GeneratedHistory(9)
     assert first.run() == second.run()
