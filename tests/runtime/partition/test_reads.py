@@ -103,13 +103,15 @@ def test_so_is_a_list_of_keys():
                 steps.append(after)
                 yield ["a"]
 
-        machine.keys = keys
-        async with lead(machine, storage, Identity("counter", 0, b"w" * 16), now_ns=time.time_ns) as leader:
-            listing = asyncio.create_task(leader.keys(after=None, limit=10))
+        async def list_in_vain(leader):
+            with pytest.raises(NotAccepted):
+                await leader.keys(after=None, limit=10)
+
+        machine.keys, identity = keys, Identity("counter", 0, b"w" * 16)
+        async with asyncio.TaskGroup() as tasks, lead(machine, storage, identity, now_ns=time.time_ns) as leader:
+            tasks.create_task(list_in_vain(leader))
             await turns()
         assert steps
-        with pytest.raises(NotAccepted):
-            await listing
 
     asyncio.run(main())
 

@@ -230,9 +230,9 @@ def test_overdue_commands_keep_their_order_at_a_start_though_one_sets_a_limit(pa
     async def main():
         async with app.open(engine, clock_ns=virtual_loop().now_ns, together=[other]):
             await order.call("ada")
-        await asyncio.sleep(10)
+        await pause(10)
         async with app.open(engine, clock_ns=virtual_loop().now_ns, together=[other]):
-            await asyncio.sleep(5)
+            await pause(5)
             return await months.call()
 
     assert run_virtual(main()) == [2]
