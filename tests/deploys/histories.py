@@ -48,6 +48,7 @@ class Model:
     replies: dict = field(default_factory=dict)
     waiting: set = field(default_factory=set)
     deployed: set = field(default_factory=set)
+    is_rolled_back: bool = False
     cards: dict = field(default_factory=dict)
     """Each card's uses, and its tags by their identities."""
     newest: Release | None = None
@@ -58,7 +59,8 @@ class Model:
         for tag in (*self.newest.tags, *release.tags) if migrates else release.tags:
             for card in self.cards.values():
                 card.setdefault(tag.identity, tag.default)
-        if release.number >= max(self.deployed, default=0):
+        self.is_rolled_back = release.number < max(self.deployed, default=0)
+        if not self.is_rolled_back:
             self.newest = release
         self.deployed.add(release.number)
 
@@ -118,6 +120,10 @@ class DeployHistory:
         newest = self.releases[max(self.model.deployed, default=0)]
         is_behind = len(release.migrations) < len(newest.migrations)
         is_unknown = release.number < newest.number and release.number not in self.model.deployed
+        if is_unknown and not is_behind and self.model.is_rolled_back:
+            # It would count as a hotfix, and so as the newest release. The model orders releases only by number.
+            self.note("untried hotfixes", release.number)
+            return
         if self.model.deployed and not (is_behind or is_unknown) and self.kills.random() < 0.6:
             await self.kill_during_pass(release)
         self.server, self.works = Program(release, self.report), work == self.finish or self.random.random() < 0.5
