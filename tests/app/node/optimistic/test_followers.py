@@ -73,14 +73,17 @@ def describe(id: int) -> str:
 async def cluster(*services, **options):
     """Run a node for each service, or three alike. The first leads."""
     APP_ATTEMPTS.pop(app.name, None)
-    async with open_tasks() as tasks:
-        nodes = Nodes(tasks, None, {"bounds": Bounds(), **options})
-        for number, service in enumerate(services or [app.service() for _ in range(3)]):
-            nodes._service = service
-            await nodes.start(number)
-        await passed(1)
-        yield nodes
-        await nodes.stop(*nodes.running)
+    with pytest.MonkeyPatch.context() as patches:
+        # A slow machine would end a batch early, and a small rest reserves no time.
+        patches.setattr("ropewalk.app.node.optimistic.attempts.thread_time", lambda: 0.0)
+        async with open_tasks() as tasks:
+            nodes = Nodes(tasks, None, {"bounds": Bounds(), **options})
+            for number, service in enumerate(services or [app.service() for _ in range(3)]):
+                nodes._service = service
+                await nodes.start(number)
+            await passed(1)
+            yield nodes
+            await nodes.stop(*nodes.running)
 
 
 def outcomes():
