@@ -28,7 +28,10 @@ _PAUSES_S: Final = (*[0.05] * 20, 0.5)
 @contextmanager
 def gating_limits(code: Registry, node: Node) -> Iterator[None]:
     """Answer an app's `queue_takes_limits` by the logs of a node's queue, during the block."""
-    queue = node.companions[node.name + SUFFIX]
+    if (queue := node.companions.get(node.name + SUFFIX)) is None:
+        # An offline split runs the app without its companions.
+        yield
+        return
     faults = RetryLoop(f"{queue.name}: `job.limit` waits, since a check of the queue fails: ", pause_s=_PAUSES_S[-1])
 
     def log_fault(error: Exception, _: int) -> None:
