@@ -25,8 +25,10 @@ BASELINE = "3ca85b60"
 """Release 0.4.0, against which some rows have their targets."""
 PREVIOUS = "3e9a859c"
 """Release 0.9.0."""
-LAST_RELEASE = "0474d4ae"
-"""Release 0.11.0, from which users upgrade."""
+RELEASE_0_11 = "0474d4ae"
+"""The last release without stems and serializers' samples, and the last whose clients had local reads and frames."""
+LAST_RELEASE = "344f9429"
+"""Release 0.12.0, from which users upgrade."""
 
 _HARNESS = ("row_process.py", "measures.py", "driving.py")
 _NO_EDITION = "edition: Literal[2027] | None = None"

@@ -10,11 +10,11 @@ Checked by: tests/core/test_release_skew.py
 import re
 from typing import Final
 
-RELEASE: Final = "0.12"
+RELEASE: Final = "0.13"
 """The release that this source is, or will become. It is raised right after a release, long before the package's
 version. Patch releases share it."""
 
-PREVIOUS_RELEASE: Final = "0.11"
+PREVIOUS_RELEASE: Final = "0.12"
 
 UNREPORTED_RELEASE: Final = "0.9 or earlier"
 """What is known of a process that reports no release."""

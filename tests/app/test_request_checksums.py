@@ -55,12 +55,12 @@ def test_only_an_app_without_secrets_has_plain_checksums(partitions, is_encoded)
         assert [confirms_guess(test, c.admit, "ada", each) for each in (SECRET, "gout")] == [not is_encoded] * 2
 
 
-def test_checksums_stay_plain_beside_the_last_release_and_verify_after_it():
+def test_plain_checksums_of_release_0_11_verify_beside_keyed_ones(monkeypatch):
     c = clinic()
     with c.app.test() as test:
-        c.app.code.has_older_nodes = lambda: True
-        c.admit.using(key="a").call_sync("ada", SECRET)
-        c.app.code.has_older_nodes = lambda: False
+        with monkeypatch.context() as patch:
+            patch.setattr("ropewalk.app.state_machine.execution.evaluation.key_for_new_requests", lambda *_: b"")
+            c.admit.using(key="a").call_sync("ada", SECRET)
         c.admit.call_sync("ben", SECRET)
         assert [confirms_guess(test, c.admit, each, SECRET) for each in ("ada", "ben")] == [True, False]
         check_retries(c)

@@ -2,12 +2,11 @@
 
 import asyncio
 from contextlib import ExitStack
-from itertools import count
 
 import msgspec
 import pytest
 
-from benchmarks.harness.commits import CHECKOUT, LAST_RELEASE
+from benchmarks.harness.commits import LAST_RELEASE
 from ropewalk.cli.launch.launcher import node_engine
 from ropewalk.core.codec import checksum
 from ropewalk.core.release_skew import PREVIOUS_RELEASE, RELEASE
@@ -55,41 +54,28 @@ def test_a_new_node_seals_a_result_while_a_node_of_the_last_release_runs(tmp_pat
 
 
 @pytest.mark.third_tier
-def test_the_last_release_runs_a_sealed_job_and_answers_a_retry(tmp_path):
+def test_checksums_stay_sealed_beside_the_last_release_which_answers_a_retry_and_runs_a_sealed_job(tmp_path):
     require_release(LAST_RELEASE)
 
     def confirms_guess(text):
         guess = checksum(msgspec.msgpack.encode(clinic.admit._call_of((text,), {})))
         return guess[:8] in stored_in(tmp_path)
 
-    async def admit_on(node, text, key):
+    async def admit_on(node, text):
         await asyncio.to_thread(run, "move", "clinic/0", f"node-{nodes.index(node)}", "--url", node.url)
         async with clinic.app.connect(node.url):
-            return await clinic.admit.using(key=key, deadline_s=120).call(text)
-
-    async def has_plain_checksum(node, text):
-        async with clinic.app.connect(node.url):
-            await clinic.admit.using(deadline_s=120).call(text)
-            # The log's file may lag behind a reply.
-            marker = await clinic.repeat.using(deadline_s=120).call(f"after {text}")
-        await until(lambda: marker.encode() in stored_in(tmp_path))
-        return confirms_guess(text)
+            return await clinic.admit.using(key=text, deadline_s=120).call(text)
 
     async def main(stack):
         nodes[:] = old, new = await started(tmp_path, stack, (OldServer,), (Server, "--no-work"))
-        assert [await admit_on(each, "first", "k") for each in (new, old)] == [RELEASE, RELEASE]
-        assert await has_plain_checksum(old, "control")
+        for text, leaders, release in ("first", (new, old), RELEASE), ("second", (old, new), PREVIOUS_RELEASE):
+            assert [await admit_on(each, text) for each in leaders] == [release] * 2
         async with clinic.app.connect(new.url):
             assert await clinic.measure.using(deadline_s=120).call("migraine") == f"{PREVIOUS_RELEASE}: 8"
-
-        old.kill()
-        old.installation = CHECKOUT
-        old.start()
-        await old.wait_healthy()
-        texts = map(str, count())
-        while await has_plain_checksum(old, next(texts)):
-            pass
-        assert await admit_on(new, "first", "k") == RELEASE
+            # The log's file may lag behind a reply.
+            marker = await clinic.repeat.using(deadline_s=120).call("the end")
+        await until(lambda: marker.encode() in stored_in(tmp_path))
+        assert [confirms_guess(each) for each in ("first", "second")] == [False, False]
 
     nodes = []
     with ExitStack() as stack:

@@ -8,6 +8,7 @@ stored/sealed-receipts.zlib has those of a `lab` that is down, after `examine` a
 import asyncio
 import hashlib
 from base64 import b64encode
+from contextlib import contextmanager
 from copy import deepcopy
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -310,16 +311,12 @@ def test_enqueued_work_keeps_its_keys_after_a_restore_a_new_key_and_a_split(part
             current_key((b := bank(encoded, rotation)).app.code.encoding_classes)
             test.restart(b.app)
             test.advance(minutes=1)
-        # A cluster assumes this until its first lookup has ended.
-        b.app.code.has_older_nodes = lambda: True
         test.split(partitions=4)
         assert issued_keys(b, test) == before
 
 
-@pytest.mark.parametrize("encoded", [False, None], ids=["no_encoding", "older_nodes"])
-def test_ids_stay_those_of_the_last_release_without_encodings_or_beside_its_nodes(encoded):
-    (b := bank(encoded)).app.code.has_older_nodes = lambda: encoded is None
-    with b.app.test(now=datetime(2027, 1, 1, tzinfo=UTC)):
+def test_ids_stay_those_of_release_0_11_without_encodings():
+    with (b := bank(False)).app.test(now=datetime(2027, 1, 1, tzinfo=UTC)):
         b.issue.using(key="k").call_sync("ada", SECRET)
     assert sorted(b.keys) == [
         "send_pin:4c0d0ab90c551aed296698e5b6b32d7f",
@@ -356,10 +353,17 @@ def start_waiting_run(c):
     return c.treat.using(key="k").start_sync(SECRET, "plain step")
 
 
-@pytest.mark.parametrize(("first", "second"), [(False, False), (True, False), (False, True)])
-def test_repeats_are_recognized_across_an_upgrade(first, second, confirms_guess, new_process):  # noqa: F811
-    """Each parameter says whether a node of the last release runs."""
+@contextmanager
+def plain_digests(are_plain):
+    """Store the digests of starts and answers as release 0.11.0 did."""
+    with pytest.MonkeyPatch.context() as patch:
+        if are_plain:
+            patch.setattr("ropewalk.app.callables.workflows.without_digest", lambda data: data)
+        yield
 
+
+@pytest.mark.parametrize("was_plain", [False, True])
+def test_repeats_are_recognized_across_an_upgrade(was_plain, confirms_guess, new_process):  # noqa: F811
     def send(text):
         yield lambda: c.treat.using(key="k").start_sync(text)
         yield lambda: c.admit.using(key="k").start_sync(Visit(text))
@@ -368,13 +372,13 @@ def test_repeats_are_recognized_across_an_upgrade(first, second, confirms_guess,
 
     c = clinic()
     with c.app.test() as test:
-        for has_older_nodes in first, second:
+        for are_plain in was_plain, False:
             new_process()
             test.restart()
-            c.app.code.has_older_nodes = lambda has=has_older_nodes: has
-            for each in send(SECRET):
-                each()
-        assert confirms_guess(test._logs) == (first or second)
+            with plain_digests(are_plain):
+                for each in send(SECRET):
+                    each()
+        assert confirms_guess(test._logs) == was_plain
         for each in send("gout"):
             with pytest.raises(Refuse, match=r"other|already answered"):
                 each()
@@ -395,9 +399,9 @@ def test_a_command_may_repeat_a_start_that_has_no_digest(text, letters):
 def test_once_in_gets_the_same_digest_of_a_runs_input_in_both_forms():
     c = clinic()
     with c.app.test():
-        for has_older_nodes, text in (True, SECRET), (False, SECRET), (False, "gout"):
-            c.app.code.has_older_nodes = lambda has=has_older_nodes: has
-            c.treat.start_sync(text, "job step")
+        for are_plain, text in (True, SECRET), (False, SECRET), (False, "gout"):
+            with plain_digests(are_plain):
+                c.treat.start_sync(text, "job step")
         assert c.digests[0] == c.digests[1] != c.digests[2]
 
 

@@ -66,10 +66,10 @@ class SkewedServer(Server):
 
 
 class OldServer(SkewedServer):
-    """A server of the previous release."""
+    """A server of an earlier release, by default the previous one."""
 
-    def __init__(self, *arguments):
-        self.installation = commits.installed(commits.LAST_RELEASE)
+    def __init__(self, *arguments, commit=commits.LAST_RELEASE):
+        self.installation = commits.installed(commit)
         super().__init__(*arguments)
 
 

@@ -219,6 +219,14 @@ async def _traces(replica: LocalPartition, numbers: Sequence[int]) -> list[bytes
 _TRACES: Final = Inspection("jobs.traces", _traces, question=list[int], result=list[bytes])
 
 
+async def _takes_limits(_replica: LocalPartition, _: None) -> bool:
+    return True
+
+
+Inspection("jobs.takes_limits", _takes_limits, question=None, result=bool)
+"""A node of release 0.12 defers each `job.limit` until all of the queue's logs have answered this."""
+
+
 async def _await_jobs(node: ServiceHandle, asked: AwaitJobs, _: CallOptions) -> bool:
     if asked.shard:
         return await _await_in(node, asked.shard, asked)

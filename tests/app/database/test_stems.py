@@ -14,7 +14,7 @@ import msgspec
 import pytest
 import snowballstemmer
 
-from benchmarks.harness.commits import CHECKOUT, LAST_RELEASE
+from benchmarks.harness.commits import CHECKOUT, RELEASE_0_11
 from ropewalk import App, Refuse
 from ropewalk.app.database.rows.indexes import stems
 from ropewalk.app.database.transactions.transaction import CURRENT
@@ -276,14 +276,14 @@ with app.open(sys.argv[1]):
 
 
 @pytest.mark.second_tier
-def test_the_last_release_never_writes_its_words_among_the_stems(tmp_path):
+def test_release_0_11_never_writes_its_words_among_the_stems(tmp_path):
     (program := tmp_path / "desk.py").write_text(PROGRAM)
 
     def add(installation, *arguments):
         words = [installation.python, program, f"sqlite:{tmp_path / 'data'}", *arguments]
         return subprocess.check_output(words, env={"PYTHONPATH": str(installation.tree)}, text=True).strip()
 
-    old = require_release(LAST_RELEASE)
+    old = require_release(RELEASE_0_11)
     assert add(old, "damaged") == "[0]"
     assert add(CHECKOUT, "damages", "english") == "[0, 1]"
     assert add(old, "damaged") == "[0, 2]"

@@ -10,7 +10,7 @@
 A command may write the field after it has copied the value, so its effects are sealed when it has returned.
 
 A reader of the log could test guesses against a plain digest of such a value. So a digest is sealed if only the app's
-code compares it, and left out if that code can compare the values instead. Nodes of release 0.11 know neither form.
+code compares it, and left out if that code can compare the values instead.
 Work that a command enqueues without a key has an id that no other arguments get, so its digest is that of the id.
 
 Promise:    every reader gets the plain value. An app without encodings does none of this.
@@ -165,9 +165,9 @@ def opened_data(code: AppCode, data: object) -> object:
     return data
 
 
-def without_digest(code: AppCode, data: object) -> object:
+def without_digest(data: object) -> object:
     """Return data without its digest if it is sealed. Whoever repeats it must then compare the plain values."""
-    if type(data) is not dict or SEALED_MEMBER not in data or code.has_older_nodes():
+    if type(data) is not dict or SEALED_MEMBER not in data:
         return data
     return {name: each for name, each in data.items() if name != "digest"}
 
@@ -175,7 +175,7 @@ def without_digest(code: AppCode, data: object) -> object:
 def sealed_digest(code: AppCode, use: SecretUse | None, digest: bytes) -> bytes:
     """Return a digest as the call with this `use` must store it."""
     key = sealing_key(code, use) if use is not None and digest else None
-    return digest if key is None or code.has_older_nodes() else key.sealed(msgspec.json.encode(digest))
+    return digest if key is None else key.sealed(msgspec.json.encode(digest))
 
 
 def opened_digest(code: AppCode, stored: bytes) -> bytes:

@@ -7,7 +7,6 @@ The id of enqueued work derives from such an HMAC of its arguments. A restore mu
 partition chooses one key for ids, and keeps it through new leaders, splits and changes of the user's key.
 
 Promise:    this form is stored. A partition keeps each key that it has used, also through splits and restores.
-Not given:  a key while a node of release 0.11 runs, which knows only plain checksums.
 Checked by: tests/app/test_request_checksums.py, test_secret_digests.py
 """
 
@@ -36,15 +35,15 @@ def checksum_under(key: bytes, command: bytes) -> bytes:
 
 def key_for_new_requests(store: Readable, code: AppCode) -> bytes:
     """Return the newest stored key that has never been in the clear, or `PLAIN`."""
-    if not code.encoding_classes or code.has_older_nodes():
+    if not code.encoding_classes:
         return PLAIN
     keys = key_ring.checksum_keys(key_ring.stored_keys(store), code.encodings)
     return max(((migration, key) for migration, key in keys if migration >= 0), default=(0, PLAIN))[1]
 
 
-def chosen_id_key(store: Readable, code: AppCode) -> dict[bytes, bytes]:
+def chosen_id_key(store: Readable) -> dict[bytes, bytes]:
     """Return the write that chooses a partition's key for ids, if it needs one and can have one."""
-    if _id_key_row(store) or code.has_older_nodes():
+    if _id_key_row(store):
         return {}
     names = [name for name, row in key_ring.stored_keys(store).items() if key_ring.may_seal(row)]
     return {ID_KEY: min(names).removeprefix(KEY_RING)} if names else {}
@@ -55,7 +54,6 @@ def key_for_ids(transaction: Transaction, code: AppCode) -> bytes:
     if not code.encoding_classes:
         return PLAIN
     store = transaction.store if transaction.view is None else transaction.view.local
-    # This doesn't ask for older nodes: a cluster that has just been restored must assume that it has some.
     if not (row := _id_key_row(store)):
         return PLAIN
     for _, key in key_ring.checksum_keys(row, code.encodings):

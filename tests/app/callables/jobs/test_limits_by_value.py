@@ -12,14 +12,10 @@ from uuid import UUID
 import pytest
 
 from ropewalk import App, Flow, Refuse, open_node
-from ropewalk.app.database.transactions.limits_note import may_set_limits
 from ropewalk.app.errors import AppUsageError
-from ropewalk.app.node.background import limit_gate
 from ropewalk.app.node.local_backend import EmbeddedBackend
 from ropewalk.coordination.jobs import client, messages
-from ropewalk.coordination.jobs.machine import JobMachine
 from ropewalk.coordination.jobs.state import LANE_ROWS, lane_key
-from ropewalk.errors import NotAccepted
 from ropewalk.runtime.cluster import Placement
 from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.storage.local.shared_memory import SharedMemory
@@ -188,19 +184,6 @@ def test_a_limit_needs_a_command_and_a_job_with_per():
                 call()
 
 
-def test_a_limit_is_not_accepted_while_the_queue_has_an_earlier_version(tmp_path, monkeypatch):
-    m = claims()
-    with monkeypatch.context() as patch:
-        patch.setattr(JobMachine, "version", 10)
-        with m.app.open(f"sqlite:{tmp_path}"), pytest.raises(NotAccepted, match="upgraded"):
-            m.set_plan.using(key="k", deadline_s=0.3).call_sync(1, "ada", 1)
-    with m.app.open(f"sqlite:{tmp_path}"):
-        m.set_plan.using(key="k").call_sync(1, "ada", 1)
-        for id_ in m.file.call_sync("ada", 4):
-            m.extract.run_with_id(id_).result_sync()
-    assert m.most_running() == {"ada": 1}
-
-
 @pytest.mark.parametrize(("partitions", "is_own_job"), [(1, True), (3, True), (1, False)])
 def test_overdue_commands_keep_their_order_at_a_start_though_one_sets_a_limit(partitions, is_own_job):
     app, other, engine = App("claims", partitions=partitions), App("documents"), MemoryEngine()
@@ -236,23 +219,6 @@ def test_overdue_commands_keep_their_order_at_a_start_though_one_sets_a_limit(pa
             return await months.call()
 
     assert run_virtual(main()) == [2]
-
-
-def test_the_stored_note_counts_only_for_the_apps_that_it_names():
-    transaction = SimpleNamespace(store={b"hj": b"\x91\xa6claims"}, view=None)
-    apps = [SimpleNamespace(name=name, queue_takes_limits=lambda: False) for name in ("claims", "documents")]
-    assert [may_set_limits(transaction, each) for each in apps] == [True, False]
-
-
-def test_an_unexpected_error_in_the_check_of_the_queues_version_admits_no_limit(tmp_path, monkeypatch, caplog):
-    async def fail(_):
-        raise KeyError("a bug")
-
-    monkeypatch.setattr(JobMachine, "version", 10)
-    monkeypatch.setattr(limit_gate, "_check_all_logs", fail)
-    with (m := claims()).app.open(f"sqlite:{tmp_path}"), pytest.raises(NotAccepted, match="upgraded"):
-        m.set_plan.using(deadline_s=0.3).call_sync(1, "ada", 1)
-    assert len([each for each in caplog.messages if "a check of the queue fails: 'a bug'" in each]) == 1
 
 
 class Cluster(test_job_shards.Cluster):

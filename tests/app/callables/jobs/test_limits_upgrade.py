@@ -9,7 +9,6 @@ from itertools import count
 import pytest
 
 from benchmarks.harness.commits import LAST_RELEASE
-from ropewalk.runtime.service.operations import DEADLINE
 from tests.harness.requirements import require_release
 from tests.rolling_upgrade.cluster import NODES, Cluster
 from tests.support.waiting import until
@@ -23,26 +22,20 @@ app = App("claims")
 def extract(tenant: str) -> None: ...
 
 @app.command(partition_by="tenant")
-def set_plan(tenant: str, at_once: int) -> bool:
-    if hasattr(extract, "limit"):
-        extract.limit(tenant, at_once=at_once)
-    return hasattr(extract, "limit")
+def set_plan(tenant: str, at_once: int) -> None:
+    extract.limit(tenant, at_once=at_once)
 """
 
 
 @pytest.mark.third_tier
-def test_each_limit_that_is_accepted_during_an_upgrade_holds(tmp_path):
+def test_each_limit_that_is_set_during_an_upgrade_holds(tmp_path):
     (tmp_path / "claims.py").write_text(PROGRAM)
-    numbers, held, outcomes = count(), [], Counter()
+    numbers, held = count(), []
 
     async def hold_tenants(cluster, node):
         for tenant in [f"tenant {next(numbers)}" for _ in range(8)]:
-            url, body = f"{cluster.urls[node]}/commands/set_plan", {"tenant": tenant, "at_once": 0}
-            response = await cluster.http.post(url, json=body, headers={"Idempotency-Key": tenant, DEADLINE: "1"})
-            assert response.status_code in (200, 503, 504), response.text
-            outcomes[outcome := response.json()["reply"] if response.is_success else "later"] += 1
-            if outcome is True:
-                held.append(tenant)
+            await cluster.send(node, "/commands/set_plan", {"tenant": tenant, "at_once": 0}, tenant)
+            held.append(tenant)
 
     async def states(cluster):
         return Counter(each["state"] for each in (await cluster.send(1, "/jobs?limit=1000"))["items"])
@@ -58,9 +51,12 @@ def test_each_limit_that_is_accepted_during_an_upgrade_holds(tmp_path):
             await cluster.restart(node, "new", signal.SIGKILL if node == 1 else signal.SIGTERM)
             assert await cluster.becomes_healthy(node)
             await hold_tenants(cluster, node)
+            if node == 1:
+                # A node of 0.12.0 that starts asks the leaders of the queue whether they take limits.
+                await cluster.restart(2, "old", signal.SIGKILL)
+                assert await cluster.becomes_healthy(2)
+                await hold_tenants(cluster, 2)
             await cluster.verify(awaits_logs=False)
-        assert (await cluster.send(0, "/commands/set_plan", {"tenant": "last", "at_once": 0}, "last"))["reply"]
-        held.append("last")
         await cluster.restart(0, "new", signal.SIGKILL)
         assert await cluster.becomes_healthy(0)
         for tenant in *held, "free":
@@ -83,4 +79,3 @@ def test_each_limit_that_is_accepted_during_an_upgrade_holds(tmp_path):
                 await upgrade(cluster)
 
     asyncio.run(main())
-    assert outcomes[False], outcomes

@@ -6,7 +6,7 @@ from typing import Annotated
 import pytest
 from pydantic import BaseModel, BeforeValidator, PlainSerializer, field_serializer
 
-from benchmarks.harness.commits import CHECKOUT, LAST_RELEASE
+from benchmarks.harness.commits import CHECKOUT, RELEASE_0_11
 from ropewalk import Refuse
 from ropewalk.errors import Rejected
 from tests.app.database.rows.test_encoded import ENCRYPTED, clinic, decrypt, deterministic, encrypt, logged, model
@@ -139,8 +139,8 @@ def run(tmp_path):
 
 
 @pytest.mark.third_tier
-def test_a_field_that_the_last_release_stored_as_ciphertext_stays_so_until_it_is_migrated(run, tmp_path):
-    assert run(require_release(LAST_RELEASE), 42) == "[42] 1 2"
+def test_a_field_that_release_0_11_stored_as_ciphertext_stays_so_until_it_is_migrated(run, tmp_path):
+    assert run(require_release(RELEASE_0_11), 42) == "[42] 1 2"
     assert run(CHECKOUT, 43) == "[42, 43] 2 2", "the index is compared, and not rebuilt"
     assert ropewalk("backup", f"{tmp_path}/shop.backup", "--engine", f"sqlite:{tmp_path}/data").returncode == 0
     assert ropewalk("restore", f"{tmp_path}/shop.backup", "--engine", f"sqlite:{tmp_path}/copy").returncode == 0
@@ -152,6 +152,6 @@ def test_a_field_that_the_last_release_stored_as_ciphertext_stays_so_until_it_is
 
 
 @pytest.mark.second_tier
-def test_an_empty_table_of_the_last_release_takes_the_declaration(run):
-    assert run(require_release(LAST_RELEASE), 0) == "[] 0 2"
+def test_an_empty_table_of_release_0_11_takes_the_declaration(run):
+    assert run(require_release(RELEASE_0_11), 0) == "[] 0 2"
     assert run(CHECKOUT, 42, "format") == "[42] 0 2"

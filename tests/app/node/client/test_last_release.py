@@ -1,4 +1,4 @@
-"""Clients and nodes of release 0.11.0 go on working, although this one lacks three of their ways to make a call."""
+"""Clients of release 0.11.0, which had further ways to make a call, and nodes of the last release go on working."""
 
 import asyncio
 import os
@@ -35,9 +35,11 @@ def upgrade(node):
 
 @pytest.mark.second_tier
 def test_a_client_leaves_local_reads_and_frames_when_its_node_is_upgraded(tmp_path):
-    tree, python = require_release(commits.LAST_RELEASE)
+    tree, python = require_release(commits.RELEASE_0_11)
     with ExitStack() as stack:
-        node = OldServer(tmp_path, stack, "serve", APP, "--engine", f"sqlite:{tmp_path / 'data'}")
+        node = OldServer(
+            tmp_path, stack, "serve", APP, "--engine", f"sqlite:{tmp_path / 'data'}", commit=commits.RELEASE_0_11
+        )
         asyncio.run(node.wait_healthy())
         clients, environment = [], os.environ | {"PYTHONPATH": str(ROOT)}
         for id, way in enumerate(WAYS):
@@ -52,7 +54,6 @@ def test_a_client_leaves_local_reads_and_frames_when_its_node_is_upgraded(tmp_pa
 
 @pytest.mark.third_tier
 def test_forwarded_calls_take_effect_once_while_the_lead_passes_between_the_releases(tmp_path):
-    """An old node that leads a partition sends its calls unparsed, to a leader with the same code."""
     require_release(commits.LAST_RELEASE)
     values, keys, urls = Counter(), count(), []
 

@@ -22,7 +22,7 @@ class Row:
     group: int = 0
 
 
-def restarted(count, fatal, *, idle_starts=0, sets_limit=False, is_upgrade=False):
+def restarted(count, fatal, *, idle_starts=0, sets_limit=False):
     """Enqueue commands, and restart the partition until it stays up. Return its crashes, rows and dead letters."""
     app, engine, crashes = App("shop"), MemoryEngine(), []
     rows = app.table(Row)
@@ -47,13 +47,8 @@ def restarted(count, fatal, *, idle_starts=0, sets_limit=False, is_upgrade=False
     async def main():
         service, now_ns = app.service(), virtual_loop().now_ns
         async with app.open(engine, clock_ns=now_ns):
-            if is_upgrade:
-                app.code.queue_takes_limits = lambda: False
             await order.call()
         for _ in range(20):
-            # As on a node, the queue opens after the app's partition.
-            opens_ns = now_ns() + 10**8
-            app.code.queue_takes_limits = lambda opens_ns=opens_ns: now_ns() >= opens_ns
             storage = await engine.open("shop", 0)
             machine = service.machine(storage.shelf, service.places[0])
             async with lead(machine, storage, Identity("shop", 0, bytes(16)), now_ns=now_ns) as leader:
@@ -75,9 +70,8 @@ def test_only_the_commands_that_end_their_process_become_dead_letters(count, fat
     assert ["work has ended or hung its process" in each for each in letters] == [True] * len(fatal)
 
 
-@pytest.mark.parametrize("is_upgrade", [False, True])
-def test_so_does_one_that_sets_a_limit_first(is_upgrade):
-    _, stored, [letter] = restarted(3, {1}, sets_limit=True, is_upgrade=is_upgrade)
+def test_so_does_one_that_sets_a_limit_first():
+    _, stored, [letter] = restarted(3, {1}, sets_limit=True)
     assert stored == {0, 2}
     assert "work has ended or hung its process" in letter
 
