@@ -187,8 +187,9 @@ class Script:
             rows = index.find(low)
         else:
             rows = index.all() if index is self.table else index.between(low, high)
-        # Release 0.9.0 repeats a row for each of its elements.
-        rows = rows.distinct()
+        if hasattr(rows, "distinct"):
+            # Without it, release 0.9.0 repeats a row for each of its elements.
+            rows = rows.distinct()
         return rows.reversed() if self.random.random() < 0.4 else rows
 
     def get(self) -> Any:

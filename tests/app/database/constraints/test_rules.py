@@ -69,13 +69,13 @@ def test_a_distinct_range_has_each_row_once_also_across_pages(partitions):
         page = rows.page(after=after, limit=3)
         return page.items + (paged(rows, page.next) if page.next else [])
 
-    def views(plain, rows):
-        return [*{each.id: each for each in plain}.values()], [*rows], paged(rows), rows.count()
+    def views(rows):
+        return [*{each.id: each for each in rows}.values()], [*rows], paged(rows), rows.count()
 
     with running(app, partitions) as (_, run):
         run(lambda: [items.add(Item(n, days=[days[at] for at in range(5) if n >> at & 1])) for n in range(32)])
-        for pair in (found, found.distinct()), (found.reversed(), found.distinct().reversed()):
-            expected, *results = run(lambda pair=pair: views(*pair))
+        for rows in found, found.reversed():
+            expected, *results = run(lambda rows=rows: views(rows))
             assert results == [expected, expected, 28]
 
 

@@ -219,7 +219,7 @@ def test_a_query_returns_groups_of_pydantic_rows_with_converted_amounts():
     @app.command
     def sell(id: int) -> Decimal:
         sales.add(Sale(id=id, tags=list(State), euros=Decimal(1))).euros = 2
-        return by_tag.find().distinct().sum("euros")
+        return by_tag.find().sum("euros")
 
     @app.query
     def report() -> list[GroupTotal]:

@@ -109,7 +109,6 @@ def test_each_kind_of_range_has_the_values_of_its_rows(partitions):
         lambda: by_day.between(None, 4),
         lambda: by_day.between((2, None), (5, Decimal(1))),
         by_tag.find,
-        lambda: by_tag.find().distinct(),
     ]
     with s.app.test(partitions=partitions) as test:
         test.put(s.table, *map(order, range(ROWS)))
