@@ -62,7 +62,7 @@ class RunHandler(SubmitAs, frozen=True):
 
 
 class SubmitBatch(LeaderRequest, frozen=True):
-    """The encoded first attempts of several submit requests, sent only to a leader that `takes_batches`.
+    """The encoded first attempts of several submit requests.
 
     The result has an encoded response for each. An empty one did not fit, and its caller must ask again.
     `acknowledged` has the ids of earlier calls that were sent once and have succeeded, so they never come again.
@@ -97,7 +97,7 @@ class Read(LeaderRequest, frozen=True):
     query: bytes
     level: WireLevel
     deadline_s: float
-    id: bytes = b""
+    id: bytes
 
 
 class ReadEach(LeaderRequest, frozen=True):
@@ -160,7 +160,7 @@ class Look(LeaderRequest, frozen=True):
 
     queries: Sequence[bytes]
     level: WireLevel
-    id: bytes = b""
+    id: bytes
 
 
 class Looked(msgspec.Struct, frozen=True, array_like=True):
@@ -171,7 +171,7 @@ class Looked(msgspec.Struct, frozen=True, array_like=True):
 class Inspect(LeaderRequest, frozen=True):
     name: str
     question: bytes
-    id: bytes = b""
+    id: bytes
 
 
 class Where(LeaderRequest, frozen=True):
@@ -184,7 +184,7 @@ class Where(LeaderRequest, frozen=True):
 class Ping(LeaderRequest, frozen=True):
     """A request that checks whether the partition has a leader.
 
-    The result has the position of each of `logs` that the same process leads. Earlier releases return None.
+    The result has the position of each of `logs` that the same process leads. A proxy returns None.
     """
 
     logs: tuple[str, ...] = ()
@@ -228,7 +228,8 @@ class LeaderResponse(msgspec.Struct, frozen=True):
     value: msgspec.Raw = msgspec.Raw(b"\xc0")
     raised: RaisedError | None = None
     leader: bytes = b""
-    takes_batches: bool = False
+    takes_batches: bool = True
+    """Always true. Without it, a process of release 0.12 sends no `SubmitBatch`."""
     takes_each: bool = False
     attempts_from: bytes = b""
     """The checksum of the code whose attempts this leader takes, if any: see `runtime.calls.offloading`."""

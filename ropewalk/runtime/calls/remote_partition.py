@@ -168,7 +168,7 @@ class RemotePartition:
         self._submitting = 0
         self._is_closed = False
         self._batches: tuple[bytes, RequestBatcher] | None = None
-        """The id of the last leader that took batches, and the batcher of the calls to it."""
+        """The id of the last leader that responded, and the batcher of the calls to it."""
         self._takes_each: bytes | None = None
         """The id of the last leader that took `SubmitEach`."""
         self._acknowledged: deque[bytes] = deque(maxlen=_ACKNOWLEDGED_MAX)
@@ -588,9 +588,9 @@ class RemotePartition:
         return self._decoded(sent)
 
     def _decoded(self, response: bytes) -> wire.LeaderResponse:
-        """Decode a response, and note whether its sender takes batches."""
+        """Decode a response, and prepare to send batches to its sender."""
         answer = wire.RESPONSES.decode(response)
-        if answer.takes_batches and (self._batches is None or self._batches[0] != answer.leader):
+        if self._batches is None or self._batches[0] != answer.leader:
             send, linger = partial(self._send_batch, answer.leader), Linger()
             self._batches = answer.leader, RequestBatcher(send, lambda: linger.seconds(self._submitting))
         if answer.takes_each:
@@ -678,7 +678,7 @@ class RemotePartition:
         if self._leader == question.leader:
             await self._leads(question.leader)
             if not call.was_heard and self._found[1] == question.leader:
-                # It leads, and is of an early release, which takes no calls by its own name.
+                # It still leads, and answers by the partition's name although its own has reached no process.
                 call.recipient = b""
                 return
         call.question = msgspec.structs.replace(question, leader=self._leader, attempt=0)

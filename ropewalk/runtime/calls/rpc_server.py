@@ -156,7 +156,7 @@ class RpcServer:
         if isinstance(asked, wire.SubmitBatch):
             return await self._answer_batch(asked)
         if not isinstance(asked, (wire.Submit, wire.SubmitEach)):
-            if isinstance(asked, (wire.Read, wire.ReadEach, wire.Look, wire.Inspect)) and asked.id:
+            if isinstance(asked, (wire.Read, wire.ReadEach, wire.Look, wire.Inspect)):
                 return await self._answer_query(asked, asked.id)
             return await self._answer(asked)
         if (cached := self._responses.get(asked.id)) is not None:

@@ -440,9 +440,9 @@ def test_who_asks_again_after_the_connection_was_lost_has_not_left() -> None:
 class Recording(Losing):
     """A transport that records the size of each batch, and can lose the first batch's request or response."""
 
-    def __init__(self, switchboard: MemoryRpcTransport, *, loses: str = "", is_old: bool = False) -> None:
+    def __init__(self, switchboard: MemoryRpcTransport, *, loses: str = "", takes_each: bool = True) -> None:
         super().__init__(switchboard, questions=False)
-        self._loses, self._is_old = loses, is_old
+        self._loses, self._takes_each = loses, takes_each
         self.batches: list[int] = []
         self.delayed: tuple[str, bytes] | None = None
 
@@ -460,8 +460,7 @@ class Recording(Losing):
                             await self._switchboard.ask(name, request, deadline_s=60)
                 raise OutcomeUnknown("the connection broke")
         response = msgspec.msgpack.decode(await self._switchboard.ask(name, request, deadline_s=60))
-        if self._is_old:
-            del response["takes_batches"], response["takes_each"]
+        response["takes_each"] &= self._takes_each
         return msgspec.msgpack.encode(response)
 
 
@@ -482,13 +481,20 @@ async def add_concurrently(caller: RemotePartition, count: int, *, deadline_s: f
     return [msgspec.msgpack.decode(each.replies[0]) for each in answers]
 
 
-@pytest.mark.parametrize(("is_old", "batches"), [(False, [7]), (True, [])])
-def test_concurrent_writes_share_an_rpc_if_the_leader_takes_batches(is_old: bool, batches: list[int]) -> None:
+def test_concurrent_writes_share_an_rpc() -> None:
     async def body(_: PartitionHandle, caller: RemotePartition, transport: Recording) -> None:
         assert await add_concurrently(caller, 8) == [*range(1, 9)]
-        assert transport.batches == batches
+        assert transport.batches == [7]
 
-    run_batched(body, is_old=is_old)
+    run_batched(body)
+
+
+def test_a_leader_tells_a_process_of_release_0_12_that_it_takes_batches() -> None:
+    async def body(own: PartitionHandle, _: RemotePartition, transport: Recording) -> None:
+        response = await transport.ask(own.log_name, wire.encode(wire.Ping()), deadline_s=60)
+        assert msgspec.msgpack.decode(response)["takes_batches"] is True
+
+    run_batched(body)
 
 
 def test_a_bad_command_and_a_cancelled_caller_do_not_affect_the_rest_of_their_batch() -> None:
@@ -566,13 +572,14 @@ def test_requests_in_one_message_each_get_their_own_outcome_once(
     run_batched(body, loses=loses)
 
 
-@pytest.mark.parametrize(("is_old", "batches"), [(False, [300, 300]), (True, [])])
-def test_a_leader_gets_only_messages_of_a_kind_and_size_that_it_takes(is_old: bool, batches: list[int]) -> None:
+@pytest.mark.parametrize(("takes_each", "batches"), [(True, [300, 300]), (False, [512, 87])])
+def test_a_leader_gets_only_messages_of_a_kind_and_size_that_it_takes(takes_each: bool, batches: list[int]) -> None:
     async def body(_: PartitionHandle, caller: RemotePartition, transport: Recording) -> None:
+        # A proxy takes no `SubmitEach`. It gets the first call alone, and then a `SubmitBatch` of the others.
         await submit_each(caller, [*added(1)] * 600)
         assert transport.batches[:2] == batches
 
-    run_batched(body, is_old=is_old)
+    run_batched(body, takes_each=takes_each)
 
 
 def test_each_call_of_a_batch_keeps_its_own_trace() -> None:
