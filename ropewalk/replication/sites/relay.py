@@ -73,7 +73,7 @@ async def _request(exchange: Exchange, node: ServiceHandle, call: Call | None, d
     try:
         response = await transport.ask(_address(node), msgspec.msgpack.encode(call), deadline_s=deadline_s)
     except Unreachable as error:
-        text = f"The node that runs the links of {exchange.site} is starting, unreachable, or of an earlier release."
+        text = f"The node that runs the links of {exchange.site} is starting or unreachable."
         raise NotAccepted(text, retry_after_s=1.0) from error
     reply = msgspec.msgpack.decode(response, type=_RelayReply)
     if reply.not_accepted is not None:

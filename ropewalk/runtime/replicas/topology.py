@@ -135,9 +135,6 @@ async def _topology(local: LocalPartition, is_strong: bool) -> tuple[int, Partit
 
 _TOPOLOGY: Final = Inspection("ropewalk.topology", _topology, question=bool, result=tuple[int, Partitioning])
 
-_SHARDS: Final = Inspection("ropewalk.shards", _topology, question=bool, result=tuple[int, Partitioning])
-"""The same for a journal. Nodes of release 0.11.0 ask by this name."""
-
 
 def proves_written(witness: LocalPartition, number: int) -> bool:
     """Return True if a replica's state proves that another partition of its app has written records."""

@@ -56,13 +56,11 @@ class _Row(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class SweepStep(msgspec.Struct, frozen=True):
     """An order for the page of replies from the request id `start` on: delete those of the `finished` runs.
 
-    Those of the `ended` runs lose their text, and keep their keys for a retry. With `purges`, which only a node of
-    release 0.11 sends, all others do.
+    Those of the `ended` runs lose their text, and keep their keys for a retry.
     """
 
     start: bytes = b""
     finished: frozenset[Run] = frozenset()
-    purges: bool = False
     ended: frozenset[Run] = frozenset()
 
 
@@ -140,7 +138,7 @@ def sweep_replies(transaction: Transaction, json: bytes, _: bool) -> bytes:
             writes[STEP_REPLIES + request_id] = b""
             continue
         runs.append(row.run)
-        if (step.purges or row.run in step.ended) and row.entry != PURGED:
+        if row.run in step.ended and row.entry != PURGED:
             # Without its text, a refusal would pass for a command that has taken effect.
             key, purged = row_of(request_id, row.run, PURGED)
             writes[key] = b"" if _is_refusal(row.entry) else purged

@@ -335,8 +335,6 @@ async def _timers(replica: LocalPartition, question: tuple[bytes, int, int]) -> 
 
 _SIZES: Final = Inspection("app.table_sizes", _sizes, question=None, result=dict[str, TableSize])
 _ENTRIES: Final = Inspection("app.entries", _entries, question=_Lookup, result=list[tuple[bytes, bytes]])
-_WORD_ENTRIES: Final = Inspection("app.word_entries", _entries, question=_Lookup, result=list[tuple[bytes, bytes]])
-"""Nodes of release 0.11.0 ask by this name for a lookup with words."""
 _ROWS: Final = Inspection("app.rows", _rows, question=_Fetch, result=dict[bytes, bytes])
 _HISTORY: Final = Inspection("app.history", _history, question=tuple[str, bytes, int, int], result=RowHistory | None)
 _TIMERS: Final = Inspection(

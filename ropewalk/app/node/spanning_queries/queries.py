@@ -412,7 +412,7 @@ class _SpanningQuery:
 
     def _has_one_map(self, snapshots: _Snapshots) -> bool:
         versions = {map_version_of(self._home), *(each.map_version for each in snapshots.states.values())}
-        return versions <= {self._map_version, None}
+        return versions == {self._map_version}
 
     async def _run(self, moment: Moment, snapshots: _Snapshots) -> bytes:
         def run(pacer: Pacer | None) -> bytes:

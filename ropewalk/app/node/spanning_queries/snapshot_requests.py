@@ -53,10 +53,9 @@ class PinnedState(msgspec.Struct, frozen=True):
     accepted: dict[str, int]
     reader: bytes
     """The id of the pin, and of its hold."""
-    map_version: int | None = None
-    """None from an earlier release, which never splits."""
-    time_ns: int = 0
-    has_waiters: bool = False
+    map_version: int
+    time_ns: int
+    has_waiters: bool
 
 
 class Resume(msgspec.Struct, frozen=True):

@@ -80,8 +80,6 @@ class UnsentTally:
     async def _catch_up(self) -> None:
         while True:
             page: UnsentUnits = await ask_as(self._shop, self._next, UnsentUnits, deadline_s=self._terms.left_s)
-            # A leader of an earlier release answers with sums.
-            await self._add(self._added, page.units)
             await self._set(
                 {id_: units for id_, units in page.orders.items() if id_ not in self._orders} | page.changed
             )
