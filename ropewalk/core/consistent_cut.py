@@ -23,9 +23,9 @@ from ropewalk.errors import Damaged
 class Reached(msgspec.Struct, frozen=True):
     """A partition's progress: its last applied position, its message counts, and its newest encoded results.
 
-    `checksum` is that of the record at `position`, and `events` the number of its last event. Older releases send
-    neither. Once an online split has begun, `logs` is the service's number of logs, of which the last `dormant` have
-    no keys yet. `parent` is the partition from which this one got its keys.
+    `checksum` is that of the record at `position`, and `events` the number of its last event. Once an online split
+    has begun, `logs` is the service's number of logs, of which the last `dormant` have no keys yet. `parent` is the
+    partition from which this one got its keys.
     """
 
     position: Position

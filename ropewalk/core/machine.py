@@ -144,8 +144,8 @@ class Event(msgspec.Struct, frozen=True, array_like=True, gc=False):
     stamp: bytes = b""
     """How an app has written the data."""
     seed: bytes = b""
-    """An id that an app's event has again if a restore repeats its command. Release 0.9.0 drops it, so it counts
-    toward no size and no digest."""
+    """An id that an app's event has again if a restore repeats its command. Records of release 0.9.0 were applied
+    without it, so it counts toward no size and no digest."""
 
     @property
     def size(self) -> int:

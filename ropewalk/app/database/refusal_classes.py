@@ -3,7 +3,7 @@
     ["out_of_stock","No tea is left.",409→·→→·→→·…]
 
 The blanks after the status are the bits of a `Subclass`, as spaces and tabs. Replies, results of jobs and journals
-store this array, and nodes of every release decode it as three items. So those of 0.10.0 read a plain `Refuse`.
+store this array, which decodes as three items. Without blanks, as up to release 0.10.0, it is a plain `Refuse`.
 A refusal that may quote a secret shows only its code and status. Its `Subclass` has all of it, sealed.
 
 Promise:    this form is stored. No code of the subclass runs when it is restored, and no module is imported.

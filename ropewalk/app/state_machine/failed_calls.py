@@ -48,7 +48,7 @@ def tombstone_for(letter: bytes, time_ns: int, *, is_discarded: bool) -> queue.T
     failed = msgspec.structs.replace(enqueued.failed, is_discarded=is_discarded)
     fields = msgspec.structs.astuple(failed)
     if not failed.serial:
-        # Each replica encodes this row itself, and those of release 0.7.0 have no such field.
+        # Each replay encodes this row again, and release 0.7.0 stored it without this field.
         fields = fields[:-1]
     tombstone = empty_tombstone(enqueued.call.partition_key), b"", enqueued.key, fields
     return queue.Transfer(queue.derived_key(time_ns, failed.row_key), msgspec.msgpack.encode(tombstone))

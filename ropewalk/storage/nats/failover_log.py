@@ -8,8 +8,7 @@ partition's leader are on three different hosts. A partition with a home region 
 in use is led in its region. With fast failover, the three leaders are in three regions.
 
 A single-stream log moves to two streams when a node that uses two becomes its leader. Nodes that use one then reopen
-it. Releases that can't read two streams have older rules (`KERNEL_RULES`), so they keep leadership until they are
-upgraded.
+it.
 
 Promise:    that of `ropewalk.storage.failover.stream_failover`.
 Checked by: tests/storage/nats/test_failover_log.py

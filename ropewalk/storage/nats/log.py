@@ -170,7 +170,7 @@ class NatsLog:
         self._news = asyncio.Event()
         self._told: dict[Position, bytes] = {}
         self._is_told = True
-        """Whether the leader announces its records. Older releases do not."""
+        """False once a record was read before its announcement, which may be lost, until the next one arrives."""
         self._now_s = asyncio.get_running_loop().time
         self._end = (START, -_END_S)
         """The last observed end position of the log, and when it was observed."""

@@ -134,7 +134,7 @@ class NatsRpcTransport:
             await tasks.__aexit__(None, None, None)
 
     async def _find(self, name: str) -> Address:
-        """Return the address of the node that serves `name`. Raises DecodeError if it runs an older release."""
+        """Return the address of the node that serves `name`. Raises DecodeError if it takes no connections."""
         connection = await self._connected()
         told = await connection.request(self._subject(name), b"", timeout_s=_WHERE_S, headers={_WHERE: "?"})
         return msgspec.msgpack.decode(told.data, type=Address)

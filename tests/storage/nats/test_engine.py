@@ -351,18 +351,16 @@ def test_a_question_whose_connection_is_lost_each_time_is_given_up() -> None:
         asyncio.run(Connection(cast(Client, Losing()), timeout_s=1).api("INFO"))
 
 
-def test_records_of_an_older_release_that_tells_nobody_are_read_at_once(
-    one_server: LocalServers, tmp_path: Path
-) -> None:
+def test_records_whose_announcements_are_lost_are_read_at_once(one_server: LocalServers, tmp_path: Path) -> None:
     async def main() -> None:
         urls = [f"nats://{one_server.addresses[0]}"]
-        engine, older = NatsEngine(urls, tmp_path, replicas=1), await connect(urls, name="older", timeout_s=5)
-        log = (await engine.open("older", 0)).log
+        engine, silent = NatsEngine(urls, tmp_path, replicas=1), await connect(urls, name="silent", timeout_s=5)
+        log = (await engine.open("silent", 0)).log
         for number in range(1, 4):
-            await older.request(names_of("older", 0).subject, b"record")
+            await silent.request(names_of("silent", 0).subject, b"record")
             assert await log.read(after=Position(number - 1), limit=10) == [(number, b"record")]
             assert await log.read(after=Position(number), limit=10) == []
-        await older.close()
+        await silent.close()
         await engine.close()
 
     asyncio.run(main())

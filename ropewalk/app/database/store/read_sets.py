@@ -98,7 +98,7 @@ def join_reads(reply: bytes, reads: ReadSet) -> bytes:
 
 
 def split_reads(answer: bytes) -> tuple[bytes, ReadSet]:
-    """Undo `with_reads`. A node of an earlier release sends only the reply, which may then depend on anything."""
+    """Undo `with_reads`. A plain reply, as of a query that is not live or has not run, may depend on anything."""
     if not answer.startswith(_RECORDED):
         return answer, ReadSet(set(), {(b"", END)})
     return msgspec.msgpack.decode(answer[1:], type=tuple[bytes, ReadSet])

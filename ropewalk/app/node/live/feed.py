@@ -223,7 +223,7 @@ class _Feed:
             async with asyncio.timeout(_SILENT_S):
                 return await _WRITES.of(self._node.partitions[number], self._cursors.get(number, _NO_CURSOR))
         except (RopewalkError, TimeoutError) as error:
-            # The leader is changing, or is of a release without live queries.
+            # The leader is changing, or is silent.
             await asyncio.sleep(_POLL_S)
             if number != self._number:
                 return _NO_CURSOR, None

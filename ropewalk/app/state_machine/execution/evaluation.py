@@ -561,7 +561,7 @@ class AppEvaluation:
     def reply_to_retry(self, command: bytes, caller: Caller | None, entry: bytes) -> bytes:
         """Return the reply in a reply store's entry, or REUSED if that is another command's."""
         # A step's arguments may have been migrated since its first attempt. But another caller may share its keys
-        # with other tenants, and a node of 0.6.0 forwards whatever stamp it sends.
+        # with other tenants, so its stamp doesn't count.
         if (caller is None or caller.is_worker) and is_migrated_step(messages.STAMPED_CALLS.decode(command).stamp):
             return any_reply_in(entry) or REUSED
         stored_keys = {**self._keys_elsewhere, **key_ring.stored_keys(self.store)}

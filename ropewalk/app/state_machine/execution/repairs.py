@@ -84,7 +84,7 @@ def etag_of(table: StoredTable, store: Readable, key: bytes) -> str:
     """Return a text that changes whenever a row does."""
     stored = table.completed(store.get(table.prefix + key) or b"")
     latest = table.history.latest(store, key, stored) if table.history and table.history.schema.since_ns else None
-    # Only the fields that release 0.4.0 has, so that its nodes agree.
+    # Only the fields that release 0.4.0 had, so that an etag stays valid across an upgrade.
     state = msgspec.structs.astuple(latest)[:8] if latest else stored
     return checksum(table.prefix, table.generation, msgspec.msgpack.encode(state)).hex()
 

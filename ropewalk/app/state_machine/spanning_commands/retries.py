@@ -160,7 +160,7 @@ class RuleHistory:
         return [*([] if current is None else [(current, self._time_ns)]), *self._routes.others.get(name, ())]
 
     def _with_checksum(self, name: str, rule: RoutingRule) -> RoutingRule:
-        """Put the checksum in `field_names`, which a node of 0.9.0 passes on and ignores in a `VALIDATED` rule."""
+        """Put the checksum in `field_names`, which is where a stored `VALIDATED` rule has it."""
         if rule.kind != VALIDATED:
             return rule
         return msgspec.structs.replace(rule, field_names=(self._checksum_of(name, rule.parameter),))

@@ -79,7 +79,7 @@ async def _stored_key(service: ServiceHandle, recorded: list[bytes]) -> CardKey 
 
 
 async def _store_key(service: ServiceHandle, shard: PartitionHandle, key: CardKey) -> None:
-    """Store the sealed key in a shard that lacks it. Held data, and a node of an earlier release, refuse that."""
+    """Store the sealed key in a shard that lacks it. Held data refuses that."""
     sealed = seal(service, key.hex(), purpose=_PURPOSE)
     read = await shard.read(encode_query(GetSealedKey()), level=ANY_STALENESS)
     if decode_value(read.answer, str) != sealed:

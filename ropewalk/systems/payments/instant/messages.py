@@ -45,13 +45,13 @@ class Take(Command, frozen=True):
 
 
 class TakeCustomerRecall(Take, frozen=True):
-    """A recall with a `case_customer`. It has its own tag, because a leader of release 0.8.0 would drop that name."""
+    """A recall with a `case_customer`. Its own tag is stored. It kept leaders of 0.8.0 from dropping that name."""
 
 
 class NoteDocument(Command, frozen=True):
     """Give the `document` of the `Take` that follows in the same record, and whose encoding has this checksum.
 
-    It is not part of that command, because a retry must be equal even if one of the two passes through release 0.8.0.
+    It is not part of that command, because a retry must equal the request that release 0.8.0 may have stored.
     """
 
     take_checksum: bytes
@@ -91,7 +91,7 @@ class AnswerRecall(DecideRecall, frozen=True):
 class AgreeToRecall(AnswerRecall, frozen=True):
     """A camt.029 that states an amount, or that `is_partial` (PECR). Without an amount, only a pacs.004 moves money.
 
-    It has its own tag, because a leader of release 0.8.0 would ignore these fields and return everything.
+    Its own tag is stored. It kept leaders of release 0.8.0 from ignoring these fields and returning everything.
     """
 
     amount_cents: int = 0
@@ -101,7 +101,7 @@ class AgreeToRecall(AnswerRecall, frozen=True):
 class AgreeByReturn(AgreeToRecall, frozen=True):
     """An accepting camt.029 that names its pacs.004, which may have arrived before the recall.
 
-    It has its own tag, because a leader of release 0.9.0 would ignore the name and return the amount again.
+    Its own tag is stored. It kept leaders of release 0.9.0 from ignoring the name and returning the amount again.
     """
 
     return_id: str = ""

@@ -249,7 +249,7 @@ def effect(state: State, claim: Claim, *, sender: int, day: int, time_ns: int) -
     if len(valid) == 1 and not is_uncertain:
         original = Original(state.files.edit(valid[0].file.record.number), valid[0].row)
         return Verdict(claim.row, 0, b"", _apply(state, claim, original, day=day, time_ns=time_ns))
-    # A shard that an earlier release leads sends no details, and can't hold the claim.
+    # A logged claim of an earlier release has no details, and its shard couldn't hold it.
     if valid and claim.details is not None:
         return Verdict(claim.row, 0, b"", None, [candidate_view(state, *each) for each in valid[:CANDIDATES_MAX]])
     unmatched = Objection(FIELD_ERROR, WRONG_TRACE) if claim.category == Category.RETURN else _NO_ENTRY
