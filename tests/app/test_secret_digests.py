@@ -467,15 +467,45 @@ def test_an_operators_answer_is_sealed_and_may_be_repeated(confirms_guess):
     assert ("answered" in shown, confirms_guess(shown)) == (True, False)
 
 
-def test_a_wait_for_a_secret_is_refused_if_its_senders_would_not_seal_it():
+@pytest.mark.parametrize("hint", [Secret, Visit, list[Visit]], ids=["annotation", "field", "nested"])
+def test_a_wait_for_a_secret_is_refused_if_its_senders_would_not_seal_it(hint):
     app = App("clinic")
 
     @app.workflow
-    async def listen(flow: Flow) -> str | None:
-        return await flow.wait("unsealed news", type=Secret, timeout_s=60)
+    async def listen(flow: Flow) -> None:
+        await flow.wait("unsealed news", type=hint, timeout_s=60)
 
     with app.test(), pytest.raises(AppUsageError, match="would be stored in plain text"):
         listen.start_sync()
+
+
+@pytest.mark.parametrize("way", ["command", "run", "/workflow-runs/listen/answer", "/workflows/listen:k/answer"])
+def test_an_answer_as_json_is_sealed_if_only_a_table_has_an_encoding(way, tmp_path):
+    app, value = App("clinic"), {"diagnosis": SECRET}
+    app.table(Visit, key="note")
+
+    @app.workflow(reuse="never")
+    async def listen(flow: Flow) -> bool:
+        return await flow.wait("news", type=Visit, timeout_s=60) == Visit(SECRET)
+
+    @app.command
+    def tell() -> None:
+        listen.answer("k", "news", value)
+
+    async def main():
+        async with serving(app, f"sqlite:{tmp_path}") as http:
+            run = await listen.using(key="k").start()
+            if way == "command":
+                await tell.call()
+            elif way == "run":
+                await run.answer("news", value)
+            else:
+                body = {"name": "news", "value": value} | ({} if run.id in way else {"id": run.id})
+                (await http.post(way, json=body)).raise_for_status()
+            return await run.result(), b"".join(each.read_bytes() for each in tmp_path.rglob("*") if each.is_file())
+
+    has_arrived, stored = asyncio.run(main())
+    assert (has_arrived, b"listen:k" in stored, SECRET.encode() in stored) == (True, True, False)
 
 
 def test_a_sealed_signal_may_be_resent_after_its_run_has_continued():

@@ -153,7 +153,7 @@ def _sealed_for_id(key: DataKey, json: bytes, id_: str) -> bytes:
 
 def sealed_answer(code: AppCode, value: object) -> object:
     """Return an answer in the stored form. Only its run knows whether it waits for a secret."""
-    key = sealing_key(code, SecretUse(True)) if type(value) is not bool and code.annotates_secrets else None
+    key = sealing_key(code, SecretUse(True)) if type(value) is not bool else None
     return value if key is None else sealed_data(key, value)
 
 
