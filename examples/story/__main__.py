@@ -6,6 +6,7 @@ import sys
 import httpx
 
 from ropewalk.cli import demo_folder, start_process
+from ropewalk.net import new_httpx_client
 
 from .books import Books
 from .telling import tell
@@ -24,13 +25,15 @@ if __name__ == "__main__":
     urls = sys.argv[1:]
     if len(urls) != 3:
         sys.exit("Usage: python -m examples.story SHOP_URL BANK_URL CARRIER_URL")
-    for url in urls:
-        # Once the story has begun, it waits for a system that is away.
-        try:
-            httpx.get(f"{url.rstrip('/')}/health", timeout=30).raise_for_status()
-        except httpx.HTTPError, httpx.InvalidURL:
-            sys.exit(f"No system is up at {url}. Start it, and wait until it says that it is up.")
-    if httpx.get(f"{urls[0].rstrip('/')}/stock/lamp", timeout=30).is_success:
+    with new_httpx_client(httpx.Client, timeout=30) as http:
+        for url in urls:
+            # Once the story has begun, it waits for a system that is away.
+            try:
+                http.get(f"{url.rstrip('/')}/health").raise_for_status()
+            except httpx.HTTPError, httpx.InvalidURL:
+                sys.exit(f"No system is up at {url}. Start it, and wait until it says that it is up.")
+        has_lamps = http.get(f"{urls[0].rstrip('/')}/stock/lamp").is_success
+    if has_lamps:
         sys.exit("This shop has had lamps before. Stop the three systems, delete their data, and start them again.")
     books = asyncio.run(tell_with_warehouse(*urls))
     print(books)

@@ -8,6 +8,8 @@ from uuid import uuid4
 
 import httpx
 
+from ropewalk.net import new_httpx_client
+
 Say = Callable[[str, str], None]
 """Reports an event and its subject: `say("packed", "order_1")`. What is bought is named by its trace."""
 
@@ -62,5 +64,5 @@ class System:
 async def opened(url: str) -> AsyncIterator[System]:
     """Yield the system at a URL."""
     limits = httpx.Limits(max_connections=None)
-    async with httpx.AsyncClient(base_url=url, timeout=30, limits=limits, verify=TLS) as http:
+    async with new_httpx_client(httpx.AsyncClient, base_url=url, timeout=30, limits=limits, tls=TLS) as http:
         yield System(http)

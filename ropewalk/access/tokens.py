@@ -31,7 +31,7 @@ from ropewalk.http.authorization import access_unknown, bad_credential
 from ropewalk.net.security.access_folder import AccessFolder, OidcSettings
 from ropewalk.net.security.trust_store import tls_context_for
 from ropewalk.net.urls import is_local_host
-lazy from ropewalk.net.proxies import NO_PROXY_MOUNTS
+lazy from ropewalk.net.httpx_factory import new_httpx_client
 
 LOG = logging.getLogger("ropewalk")
 
@@ -204,7 +204,7 @@ async def _fetch(issuer: str, trusted: ssl.SSLContext | None) -> _Provider:
 async def _document(url: str, trusted: ssl.SSLContext | None) -> _Json:
     content = bytearray()
     async with (
-        httpx.AsyncClient(timeout=None, mounts=NO_PROXY_MOUNTS, verify=trusted or tls_context_for(url)) as http,
+        new_httpx_client(httpx.AsyncClient, timeout=None, tls=trusted or tls_context_for(url)) as http,
         # Not compressed, so that the limit holds for what is parsed.
         http.stream("GET", url, headers={"accept-encoding": "identity"}) as response,
     ):

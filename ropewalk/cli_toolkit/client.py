@@ -38,6 +38,7 @@ from ropewalk.http.clients.httpx_clients import (
     tls_mismatch,
     tls_needed,
 )
+from ropewalk.net.httpx_factory import ProxyFailure
 from ropewalk.net.retry_after import parse_retry_after
 from ropewalk.net.urls import without_password
 
@@ -442,6 +443,8 @@ def _unanswered(error: httpx.TransportError, asked: _Asked, *, url: httpx.URL) -
     if message := tls_needed(str(url)) if may_need_tls(error, str(url)) else tls_mismatch(error, str(url)):
         return NoService(message)
     match error:
+        case ProxyFailure():
+            return NoService(str(error))
         case httpx.ConnectError() | httpx.ConnectTimeout() | httpx.UnsupportedProtocol():
             return _nobody(url, reason_of(error))
         case httpx.TimeoutException():

@@ -16,7 +16,7 @@ from ropewalk.console.limits import ROWS_PAGE, SILENT_S
 from ropewalk.console.markup import link
 from ropewalk.errors import RopewalkError
 from ropewalk.http.clients.httpx_clients import ClientCredentials, OperatorAuth, login_of, without_login
-from ropewalk.net.proxies import NO_PROXY_MOUNTS
+from ropewalk.net.httpx_factory import new_httpx_client
 from ropewalk.net.security.access_folder import AccessFolder
 from ropewalk.net.urls import without_password
 from ropewalk.observability.trace_buffer import KEPT, KeptSpan, TraceBuffer, TraceView
@@ -68,8 +68,8 @@ class Traces:
         """Return a trace's spans in start order, including those of other systems unless `only_here`."""
         steps = [StepOf(told.node, span) for told in await self._ask(_Asked(trace)) for span in told.spans]
         if self._systems and not only_here:
-            verify = True if self._access is None else self._access.client_context()
-            async with httpx.AsyncClient(timeout=SILENT_S, mounts=NO_PROXY_MOUNTS, verify=verify) as http:
+            tls = None if self._access is None else self._access.client_context()
+            async with new_httpx_client(httpx.AsyncClient, timeout=SILENT_S, tls=tls) as http:
                 found = await asyncio.gather(*[_elsewhere(http, at, trace, self._access) for at in self._systems])
             for (at, name), spans in zip(self._systems.items(), found, strict=True):
                 steps += [StepOf(name, span, without_login(at)) for span in spans]

@@ -88,7 +88,13 @@ PLANTED: list[tuple[str, str, str]] = [
     ("keeps_hold_of_its_tasks", "ropewalk/a.py", '"""D."""\nasyncio.create_task(f())\n'),
     ("neither_waits_nor_pretends", "tests/a.py", '"""D."""\ntime.sleep(0.1)\n'),
     ("neither_waits_nor_pretends", "tests/a.py", '"""D."""\n@pytest.mark.xfail\ndef test_a(): pass\n'),
-    ("names_its_http_timeouts", "ropewalk/a.py", '"""D."""\nimport httpx\nhttpx.Client(base_url=url)\n'),
+    ("names_its_http_timeouts", "tests/a.py", '"""D."""\nimport httpx\nhttpx.Client(base_url=url)\n'),
+    ("leaves_httpx_clients_to_the_factory", "ropewalk/a.py", '"""D."""\nimport httpx\nhttpx.Client(timeout=1)\n'),
+    ("leaves_httpx_clients_to_the_factory", "ropewalk/a.py", '"""D."""\nimport httpx\nhttpx.get(a, timeout=1)\n'),
+    ("leaves_httpx_clients_to_the_factory", "ropewalk/a.py", '"""D."""\nimport httpx\nhttpx.HTTPTransport()\n'),
+    ("leaves_httpx_clients_to_the_factory", "ropewalk/a.py", '"""D."""\nimport httpx\nclass A(httpx.Client): a\n'),
+    ("leaves_httpx_clients_to_the_factory", "ropewalk/a.py", '"""D."""\nfrom httpx import AsyncClient\n'),
+    ("leaves_httpx_clients_to_the_factory", "ropewalk/a.py", '"""D."""\nimport httpx as h\n'),
     ("has_a_name_that_says_something", "ropewalk/core/utils.py", '"""D."""\n'),
 ]
 

@@ -35,6 +35,8 @@ HTTPX_SENDERS = {
     "patch",
     "delete",
 }
+HTTPX_CONNECTORS = {f"httpx.{name}" for name in (*HTTPX_SENDERS, "HTTPTransport", "AsyncHTTPTransport")}
+HTTPX_FACTORY = "ropewalk/net/httpx_factory.py"
 SUPERVISORS = {
     "ropewalk/runtime/archive/archiver.py::Archiving._prune",
     "ropewalk/app/data_tools/cli/mirror_command.py::open_run",
@@ -402,6 +404,26 @@ def names_its_http_timeouts(given: Module) -> Found:
                     yield "", f"line {node.lineno} leaves httpx.{name} its default of 5 seconds: {fix}"
 
 
+def leaves_httpx_clients_to_the_factory(given: Module) -> Found:
+    if not given.path.startswith(("ropewalk/", "examples/story/")) or given.path == HTTPX_FACTORY:
+        return
+    for node in ast.walk(given.tree):
+        match node:
+            case ast.Call(func=used):
+                names = [ast.unparse(used)]
+            case ast.ClassDef(bases=bases):
+                names = [ast.unparse(each) for each in bases]
+            case ast.ImportFrom(module="httpx", names=imported):
+                names = [f"httpx.{each.name}" for each in imported]
+            case ast.Import(names=imported) if any(each.name == "httpx" and each.asname for each in imported):
+                yield "", f"line {node.lineno} renames httpx, which hides its clients from this rule"
+                continue
+            case _:
+                continue
+        for name in sorted(HTTPX_CONNECTORS.intersection(names)):
+            yield "", f"line {node.lineno} uses {name}: call `new_httpx_client`, which chooses the proxies"
+
+
 def has_a_name_that_says_something(given: Module) -> Found:
     if Path(given.path).name in NAMES_THAT_SAY_NOTHING:
         yield "", "has a name that does not say what it is about"
@@ -418,6 +440,7 @@ RULES: Mapping[Callable[[Module], Found], re.Pattern[str]] = {
     keeps_hold_of_its_tasks: re.compile(r"asyncio\.(?:create_task|ensure_future)"),
     neither_waits_nor_pretends: re.compile(r"\.(?:sleep\((?!0\))|skip|xfail|importorskip)|unittest|while "),
     names_its_http_timeouts: re.compile(r"^\s*import httpx$", re.MULTILINE),
+    leaves_httpx_clients_to_the_factory: re.compile(r"(?:import|from) httpx\b"),
     has_a_name_that_says_something: re.compile(""),
 }
 """Each rule, and words without which it finds nothing: to look through every node of every module takes long."""

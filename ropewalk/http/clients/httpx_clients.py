@@ -1,4 +1,4 @@
-"""The one place that creates httpx clients for Ropewalk services, and so decides on proxies and credentials.
+"""The httpx clients of Ropewalk services, and their credentials.
 
 `connect`, the command line, demonstrations and load generators all get their connections here. Clients of other
 servers, such as NATS or an agent's profile, do not. This module imports little, since every command loads it.
@@ -17,14 +17,13 @@ from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import Final
-from urllib.request import getproxies
 
 import httpx
 
 from ropewalk.errors import Rejected
-from ropewalk.net.proxies import NO_PROXY_MOUNTS
+from ropewalk.net.httpx_factory import ProxyFailure, new_httpx_client, uses_proxy
 from ropewalk.net.security.local_key import LOCAL_KEY_HEADER, configured_key, key_at
-from ropewalk.net.security.trust_store import tls_context_for
+from ropewalk.net.security.trust_store import tls_context_for, tls_error_in
 from ropewalk.net.urls import without_password
 
 API_KEY_VARIABLE: Final = "ROPEWALK_API_KEY"
@@ -51,13 +50,13 @@ class ClientCredentials:
     ca: str | Path | None = None
     client_cert: str | Path | None = None
 
-    def tls_context(self, url: str, *, trust_env: bool = True) -> ssl.SSLContext:
+    def tls_context(self, url: str) -> ssl.SSLContext:
         """Return the TLS context for a URL. Raises Rejected if a file can't be used."""
         if not url.lower().startswith("https:"):
             return tls_context_for(url)
         ca, name = _given(self.ca, "ca", CA_VARIABLE)
         try:
-            context = ssl.create_default_context(cafile=ca) if ca else tls_context_for(url, trust_env=trust_env)
+            context = ssl.create_default_context(cafile=ca) if ca else tls_context_for(url)
         except OSError as error:
             raise _bad_file(name, error, "certificates of authorities, as ca.pem has") from error
         certificate, name = _given(self.client_cert, "client_cert", CLIENT_CERT_VARIABLE)
@@ -127,7 +126,7 @@ class OperatorAuth(httpx.Auth):
             own = key_at(str(self._url))
             address = httpx.URL(own.url).host
             # A proxy would read the key.
-            is_direct = address in ("127.0.0.1", "::1") or not getproxies().keys() - {"no"}
+            is_direct = not uses_proxy(httpx.URL(own.url))
             if is_direct and self._url.scheme == "http" and self._url.host in (address, "localhost", "0.0.0.0"):
                 # `localhost` may also lead to a program of another user.
                 request.url, key = request.url.copy_with(host=address), own.key
@@ -153,12 +152,11 @@ def async_http_client(
 
     `trusted` replaces the certificates of `credentials`. A client that `is_operator` also sends the local key.
     """
-    verify = trusted or (credentials.tls_context(url) if url else True)
-    return httpx.AsyncClient(
+    return new_httpx_client(
+        httpx.AsyncClient,
         base_url=without_login(url),
         timeout=timeout,
-        mounts=NO_PROXY_MOUNTS,
-        verify=verify,
+        tls=trusted or (credentials.tls_context(url) if url else None),
         auth=OperatorAuth(url, credentials) if is_operator else login_of(url) or credentials.auth(url),
     )
 
@@ -170,11 +168,10 @@ def http_client(
     credentials: ClientCredentials = FROM_ENVIRONMENT,
 ) -> httpx.Client:
     """Return an operator's blocking client of the service at `url`. Give each request a timeout: it has none."""
-    verify = credentials.tls_context(url)
-    return httpx.Client(
+    return new_httpx_client(
+        httpx.Client,
         base_url=without_login(url),
-        mounts=NO_PROXY_MOUNTS,
-        verify=verify,
+        tls=credentials.tls_context(url),
         auth=OperatorAuth(url, credentials),
         timeout=None,
         headers=headers,
@@ -196,9 +193,8 @@ def login_of(url: str) -> httpx.BasicAuth | None:
 def tls_mismatch(error: BaseException, url: str, credentials: ClientCredentials = FROM_ENVIRONMENT) -> str:
     """Return the message for a connection that TLS has refused, or an empty string. No retry can help then."""
     shown = without_password(url)
-    cause: BaseException | None = error
-    while cause is not None and not isinstance(cause, ssl.SSLError):
-        cause = cause.__cause__ or cause.__context__
+    # A proxy's own handshake says nothing about the service.
+    cause = None if isinstance(error, ProxyFailure) else tls_error_in(error)
     if isinstance(cause, ssl.SSLCertVerificationError):
         problem = f"The certificate of {shown} is not trusted ({cause.verify_message.rstrip('.')})."
         ca, name = _given(credentials.ca, "ca", CA_VARIABLE)

@@ -17,7 +17,6 @@ import ssl
 from collections.abc import Mapping
 from functools import lru_cache
 from typing import Final, cast
-from urllib.request import getproxies
 
 import httpx
 
@@ -26,7 +25,7 @@ from ropewalk.http.clients.httpx_clients import ClientCredentials
 from ropewalk.http.clients.worker_identity import WORKER, WorkerId, worker_in
 from ropewalk.net.happy_eyeballs import connect, resolve
 from ropewalk.net.http_client.connection import HttpConnection, Response
-from ropewalk.net.proxies import NO_PROXY_MOUNTS
+from ropewalk.net.httpx_factory import uses_proxy
 
 Params = Mapping[str, str | int | float | bool]
 
@@ -53,8 +52,7 @@ def is_plain(url: str) -> bool:
 def is_direct(url: str) -> bool:
     """Return True if requests to this URL use neither a proxy nor a login in the URL."""
     parsed = httpx.URL(url)
-    host = f"[{parsed.host}]" if ":" in parsed.host else parsed.host
-    return not parsed.userinfo and (f"all://{host}" in NO_PROXY_MOUNTS or not getproxies().keys() - {"no"})
+    return not parsed.userinfo and not uses_proxy(parsed)
 
 
 class PlainClient:

@@ -49,6 +49,7 @@ from ropewalk.http.problems import INTERNAL_ERROR, MEDIA_TYPE, REFUSAL, Problem
 from ropewalk.http.typed_routes import members
 from ropewalk.net.http_client.connection import can_wait_sync
 from ropewalk.net.http_client.sender import seconds_of
+from ropewalk.net.httpx_factory import ProxyFailure
 from ropewalk.net.resilience.client import Client
 from ropewalk.net.resilience.deadlines import Deadline, deadline_in
 from ropewalk.net.resilience.limits import HOP_LEAST_S
@@ -343,6 +344,8 @@ class HttpTarget:
         try:
             response = await (self._exchange(http, request, until) if begun is None else begun.resume(until))
             has_answered = self._has_answered = True
+        except ProxyFailure as error:
+            raise Unreachable(str(error)) from error
         except (httpx.ConnectError, httpx.ConnectTimeout) as error:
             await self._check_tls(error)
             raise Unreachable(f"No service answers at {self.name}.") from error

@@ -26,8 +26,9 @@ from urllib.request import getproxies_environment
 from ropewalk.errors import Rejected, reason_of
 from ropewalk.net.happy_eyeballs import Resolve, connect, resolve
 from ropewalk.net.http_client.connection import HttpConnection
-from ropewalk.net.http_client.egress_policy import is_listed, is_public, needs_no_proxy
+from ropewalk.net.http_client.egress_policy import is_listed, is_public
 from ropewalk.net.http_client.sender import Answer
+from ropewalk.net.proxies import Proxies, Proxy
 
 _URLS_REMEMBERED: Final = 256
 _REFUSED: Final = "{} is not a public address, and only those are allowed"
@@ -50,11 +51,12 @@ IDLE_CONNECTIONS_MAX: Final = 64
 
 
 class _Proxy(NamedTuple):
-    """A proxy's address, and its authorization header if it needs a password."""
+    """A proxy's address, its authorization header if it needs a password, and the setting that names it."""
 
     host: str
     port: int
     header: str
+    setting: Proxy
 
 
 class _Server(NamedTuple):
@@ -96,13 +98,13 @@ class HttpSender:
         self._public_only = public_only
         self._networks = networks
         self._resolve = resolve
-        self._proxies = getproxies_environment()
-        if proxy is not None:
+        override = None if proxy is None else Proxy("the option `proxy`", proxy)
+        if override is not None:
             try:
-                _proxy(proxy)
+                _proxy(override)
             except ValueError as error:
                 raise Rejected(str(error)) from error
-            self._proxies = {"all": proxy, "no": self._proxies.get("no", "")}
+        self._proxies = Proxies(getproxies_environment(), override=override)
         self._targets: dict[str, _Target] = {}
         self._idle: dict[_Server, list[HttpConnection]] = {}
         self._tls: ssl.SSLContext | None = None
@@ -153,8 +155,8 @@ class HttpSender:
         parts = urlsplit(url)
         is_tls = parts.scheme == "https"
         host, port = parts.hostname or "", parts.port or (443 if is_tls else 80)
-        given = self._proxies.get(parts.scheme) or self._proxies.get("all")
-        proxy = _proxy(given) if given and not needs_no_proxy(host, port, self._proxies.get("no", "")) else None
+        chosen = self._proxies.choose(parts.scheme, host, port)
+        proxy = None if chosen is None else _proxy(chosen)
         if proxy is not None and self._public_only:
             _check_literal(host, self._networks())
         server = _Server(host, port, is_tls, proxy) if is_tls or proxy is None else _Server(*proxy[:2], False, proxy)
@@ -168,17 +170,32 @@ class HttpSender:
         host, port, is_tls, proxy = server
         if is_tls and self._tls is None:
             self._tls = ssl.create_default_context()
-        addresses = await self._resolve(*(proxy[:2] if proxy is not None else (host, port)))
-        if self._public_only and proxy is None:
+        if proxy is None:
+            connected = await self._connect_directly(host, port)
+        else:
+            connected = await self._connect_to_proxy(server, proxy)
+        tls = self._tls if is_tls else None
+        return await HttpConnection.open(connected, tls=tls, tls_name=host, body_bytes_max=RESPONSE_BYTES_MAX)
+
+    async def _connect_directly(self, host: str, port: int) -> socket.socket:
+        addresses = await self._resolve(host, port)
+        if self._public_only:
             refused = [each.ip for each in addresses if not _is_allowed(each.ip, self._networks())]
             addresses = [each for each in addresses if each.ip not in refused]
             if not addresses:
                 raise OSError(_REFUSED.format(", ".join(refused)))
-        connected = await connect(addresses)
-        if proxy is not None and is_tls:
-            await _open_tunnel(connected, server, proxy)
-        tls = self._tls if is_tls else None
-        return await HttpConnection.open(connected, tls=tls, tls_name=host, body_bytes_max=RESPONSE_BYTES_MAX)
+        return await connect(addresses)
+
+    async def _connect_to_proxy(self, server: _Server, proxy: _Proxy) -> socket.socket:
+        try:
+            connected = await connect(await self._resolve(proxy.host, proxy.port))
+            if server.is_tls:
+                await _open_tunnel(connected, server, proxy)
+        except OSError as error:
+            # Without TLS, all receivers share the proxy's connections, and `server` is the proxy.
+            receiver = server.host if server.is_tls else "the receiver"
+            raise OSError(proxy.setting.failure(receiver, reason_of(error))) from error
+        return connected
 
     async def _ask_on(
         self, connection: HttpConnection, target: _Target, request: bytes, *, until_s: float
@@ -221,20 +238,18 @@ async def _open_tunnel(connected: socket.socket, server: _Server, proxy: _Proxy)
             head += data
         status = head.partition(b"\r\n")[0].decode("latin-1")
         if status.split(" ")[1:2] != ["200"]:
-            raise OSError(f"the proxy {proxy.host}:{proxy.port} answered {status or 'nothing'!r}")
+            raise OSError(f"it answered {status or 'nothing'!r}")
         on_failure.pop_all()
 
 
-def _proxy(url: str) -> _Proxy:
+def _proxy(setting: Proxy) -> _Proxy:
     """Parse a proxy URL. Raises ValueError if it is invalid or unsupported."""
-    parts = urlsplit(url if "://" in url else f"http://{url}")
-    if parts.scheme != "http" or not parts.hostname:
-        raise ValueError(f"Invalid proxy {parts.scheme}://{parts.hostname or ''}. Use http://HOST:PORT.")
+    parts = setting.split(["http"])
     header = ""
     if parts.username is not None:
         credentials = f"{unquote(parts.username)}:{unquote(parts.password or '')}".encode()
         header = f"proxy-authorization: Basic {b64encode(credentials).decode()}\r\n"
-    return _Proxy(parts.hostname, parts.port or 80, header)
+    return _Proxy(parts.hostname or "", parts.port or 80, header, setting)
 
 
 def _is_allowed(address: str, networks: Iterable[str]) -> bool:

@@ -1,10 +1,9 @@
-"""Egress rules: which IP addresses are public, and which hosts bypass the proxy.
+"""Egress rules: which IP addresses are public.
 
 Checked by: tests/net/http_client/test_egress_policy.py
 """
 
 from collections.abc import Iterable
-from contextlib import suppress
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 from typing import Final
 
@@ -42,18 +41,3 @@ def _inner(address: IPv6Address) -> IPv4Address | None:
     if any(address in network for network in _HIDDEN_V4):
         return IPv4Address(int(address) & 0xFFFFFFFF)
     return address.ipv4_mapped or address.sixtofour or (address.teredo[1] if address.teredo else None)
-
-
-def needs_no_proxy(host: str, port: int, no_proxy: str) -> bool:
-    """Return whether NO_PROXY matches a server, by host name, domain, address, network or `*`."""
-    return any(_names(each.strip().lower(), host.lower(), port) for each in no_proxy.split(",") if each.strip())
-
-
-def _names(entry: str, host: str, port: int) -> bool:
-    with suppress(ValueError):
-        return ip_address(host) in ip_network(entry.strip("[]"), strict=False)
-    name, colon, number = entry.rpartition(":")
-    if colon and number.isdigit():
-        return int(number) == port and _names(name, host, port)
-    domain = entry.removeprefix("*").removeprefix(".")
-    return entry == "*" or host == domain or (bool(domain) and host.endswith(f".{domain}"))

@@ -11,14 +11,22 @@ import ssl
 import httpx
 
 
-def tls_context_for(url: str, *, trust_env: bool = True) -> ssl.SSLContext:
+def tls_context_for(url: str) -> ssl.SSLContext:
     """Return the TLS context for a URL: the default certificates for https, and an empty trust store otherwise.
 
-    With `trust_env`, SSL_CERT_FILE and SSL_CERT_DIR name other certificates.
+    SSL_CERT_FILE and SSL_CERT_DIR name other certificates.
     """
     if url.lower().startswith("https:"):
-        return httpx.create_ssl_context(trust_env=trust_env)
+        return httpx.create_ssl_context()
     return ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+
+
+def tls_error_in(error: BaseException) -> ssl.SSLError | None:
+    """Return the TLS error that an error is, or that has caused it."""
+    cause: BaseException | None = error
+    while cause is not None and not isinstance(cause, ssl.SSLError):
+        cause = cause.__cause__ or cause.__context__
+    return cause
 
 
 def common_name_of(transport: asyncio.BaseTransport) -> str:

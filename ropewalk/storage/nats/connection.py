@@ -36,7 +36,7 @@ from nats.protocol.command import sub_cmd
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected, RopewalkError, reason_of, sentence
 from ropewalk.host.io_timeouts import IoTimer
 from ropewalk.host.tasks import fail_future
-from ropewalk.net.proxies import NO_PROXY_MOUNTS
+from ropewalk.net.httpx_factory import new_httpx_client
 from ropewalk.net.security.trust_store import tls_context_for
 from ropewalk.storage.nats.security import Security
 
@@ -398,8 +398,8 @@ def monitor_client(monitor: str, security: Security | None, *, timeout_s: float)
             request.extensions["sni_hostname"] = security.server_name
 
     tls = (security and security.secrets().tls) or tls_context_for(url)
-    return httpx.AsyncClient(
-        base_url=url, timeout=timeout_s, mounts=NO_PROXY_MOUNTS, verify=tls, event_hooks={"request": [expect_name]}
+    return new_httpx_client(
+        httpx.AsyncClient, base_url=url, timeout=timeout_s, tls=tls, event_hooks={"request": [expect_name]}
     )
 
 

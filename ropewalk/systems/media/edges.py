@@ -46,7 +46,7 @@ from ropewalk.http import (
     problem_response,
     serving_application,
 )
-from ropewalk.net import NO_PROXY_MOUNTS, connection, tls_context_for
+from ropewalk.net import connection, new_httpx_client, tls_context_for
 from ropewalk.replication.blobs import blob_operations
 from ropewalk.replication.caches import Group, Role, edges_endpoint, follow_group
 from ropewalk.runtime import JSON, Operation
@@ -272,13 +272,13 @@ async def open_media_edge(
     place = _Place(host, port, bounds, zone, viewers, public_url, redirect_networks)
     # Errors name the URLs of this client, and viewers read them.
     given = httpx.URL(origin)
-    async with httpx.AsyncClient(
+    async with new_httpx_client(
+        httpx.AsyncClient,
         base_url=_without_password(origin),
         auth=(given.username, given.password) if given.userinfo else None,
         timeout=_ANSWER_S,
-        mounts=NO_PROXY_MOUNTS,
         # Any origin may redirect to https.
-        verify=tls_context_for("https:"),
+        tls=tls_context_for("https:"),
     ) as http:
         group, store = Group(access), Store(folder)
         opened = (

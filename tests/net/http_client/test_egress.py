@@ -166,7 +166,10 @@ def test_over_tls_a_proxy_passes_on_what_it_can_not_read(monkeypatch: pytest.Mon
             assert len(receiver.got) == 2
             await sender.close()
             proxy.refuses = True
-            assert "answered 'HTTP/1.1 403 No'" in (await post(HttpSender(), receiver.url))[1]
+            assert (
+                "the proxy in HTTPS_PROXY (it answered 'HTTP/1.1 403 No')"
+                in (await post(HttpSender(), receiver.url))[1]
+            )
 
     asyncio.run(main())
 
@@ -181,6 +184,15 @@ def test_with_public_only_a_proxy_is_not_asked_for_a_private_address() -> None:
     asyncio.run(main())
 
 
+@pytest.mark.parametrize("url", ["socks5://ada:hunter2@{}", "http://ada:hunter2/x@{}", "http://ada:hunter2@{}"])
+def test_a_failure_of_a_proxy_names_its_variable_and_no_password(url, monkeypatch) -> None:
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        monkeypatch.setenv("ALL_PROXY", url.format(f"127.0.0.1:{closed.getsockname()[1]}"))
+        status, why = asyncio.run(post(HttpSender(), "http://hooks.example/"))
+    assert (status, "proxy in ALL_PROXY" in why, "hunter2" in why) == (0, True, False), why
+
+
 def test_a_proxy_that_can_not_be_used_is_refused_at_once() -> None:
-    with pytest.raises(Rejected, match=r"Invalid proxy socks5://127\.0\.0\.1\. Use http://HOST:PORT"):
+    with pytest.raises(Rejected, match=r"Invalid proxy in the option `proxy`\. Use http://"):
         HttpSender(proxy="socks5://127.0.0.1:1080")

@@ -1,8 +1,8 @@
-"""Which addresses are public, and which servers need no proxy: decided without any socket."""
+"""Which addresses are public: decided without any socket."""
 
 import pytest
 
-from ropewalk.net.http_client.egress_policy import is_public, needs_no_proxy
+from ropewalk.net.http_client.egress_policy import is_public
 
 
 @pytest.mark.parametrize(
@@ -24,27 +24,3 @@ def test_an_address_of_this_machine_its_network_or_its_cloud_is_not_public(addre
 )
 def test_an_address_on_the_internet_is_public(address: str) -> None:
     assert is_public(address)
-
-
-@pytest.mark.parametrize(
-    ("no_proxy", "named"),
-    [
-        ("", False), ("*", True), ("example.org", True), (".example.org", True), ("*.example.org", True),
-        ("ample.org", False), ("a.test, HOOKS.example.org", True), ("example.org:443", True),
-        ("example.org:80", False), ("10.0.0.0/8", False), (",", False),
-    ],
-)  # fmt: skip
-def test_no_proxy_names_servers_and_domains(no_proxy: str, named: bool) -> None:
-    assert needs_no_proxy("hooks.example.org", 443, no_proxy) is named
-
-
-@pytest.mark.parametrize(
-    ("host", "no_proxy", "named"),
-    [
-        ("10.1.2.3", "10.0.0.0/8", True), ("11.1.2.3", "10.0.0.0/8", False),
-        ("127.0.0.1", "localhost,127.0.0.1", True), ("::1", "[::1]", True), ("::1", "::1", True),
-        ("127.0.0.1", "127.0.0.1:80", True),
-    ],
-)  # fmt: skip
-def test_no_proxy_names_addresses_and_networks(host: str, no_proxy: str, named: bool) -> None:
-    assert needs_no_proxy(host, 80, no_proxy) is named

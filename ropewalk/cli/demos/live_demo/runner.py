@@ -36,6 +36,7 @@ from ropewalk.host.ports import claim_ports
 from ropewalk.host.tasks import Tasks, open_tasks
 from ropewalk.http.clients.httpx_clients import async_http_client
 from ropewalk.http.server import serving_application
+from ropewalk.net.httpx_factory import new_httpx_client
 from ropewalk.runtime.service.operations import Operation
 
 T = TypeVar("T")
@@ -144,7 +145,8 @@ class LiveDemo:
 
     def client(self, *nodes: DemoNode) -> httpx.AsyncClient:
         """Return a client that tries these nodes in turn until one answers. Its requests must be idempotent."""
-        return httpx.AsyncClient(base_url=nodes[0].url, transport=_Failover(self, nodes), timeout=_ANSWER_S)
+        failover = _Failover(self, nodes)
+        return new_httpx_client(httpx.AsyncClient, base_url=nodes[0].url, transport=failover, timeout=_ANSWER_S)
 
     async def metric(self, node: DemoNode, name: str, *, by: str) -> dict[str, int]:
         """Fetch a node's Prometheus metric, and return its values by one label."""

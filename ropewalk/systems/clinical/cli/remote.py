@@ -21,7 +21,7 @@ import msgspec
 from ropewalk.cli import INPUT_FILE, UPLOAD_S, Denied, NotDone, stacked
 from ropewalk.errors import Rejected, reason_of
 from ropewalk.http import ClientCredentials
-from ropewalk.net import NO_PROXY_MOUNTS, is_local_host, parse_retry_after
+from ropewalk.net import is_local_host, new_httpx_client, parse_retry_after
 from ropewalk.systems.clinical.cli.options import FHIR, Bundle, terms, text_in
 from ropewalk.systems.clinical.limits import FETCHED_BYTES_MAX, FETCHED_PAGES_MAX
 
@@ -166,13 +166,13 @@ def open_remote(base: str, login: RemoteLogin, *, who: str, why: str) -> Iterato
         if token and base.startswith("http:") and not is_local_host(httpx.URL(base).host):
             raise click.UsageError("The token would be sent unencrypted. Use https:// in --from.")
         credentials = ClientCredentials(api_key=token, ca=login.from_ca or "", client_cert="")
-        http = httpx.Client(
+        http = new_httpx_client(
+            httpx.Client,
             base_url=base,
             timeout=httpx.Timeout(UPLOAD_S, connect=_CONNECT_S),
             headers=headers,
             auth=credentials.auth(base),
-            verify=credentials.tls_context(base),
-            mounts=NO_PROXY_MOUNTS,
+            tls=credentials.tls_context(base),
         )
     except (Rejected, httpx.InvalidURL) as error:
         raise click.UsageError(f"Can't use --from: {error}") from error

@@ -27,7 +27,7 @@ from ropewalk.core import Finding
 from ropewalk.errors import NotAccepted, RopewalkError
 from ropewalk.events.webhooks import AddEndpoint, Begin, Endpoint, call_webhooks
 from ropewalk.http import Problem, header
-from ropewalk.net import NO_PROXY_MOUNTS, PublicKey, is_local_host, tls_context_for
+from ropewalk.net import PublicKey, is_local_host, new_httpx_client, tls_context_for
 from ropewalk.runtime import ServiceHandle
 from ropewalk.systems.commerce.checkout.documents import ORDER, ORDER_UCP, VERSION, Checkout, Order
 from ropewalk.systems.commerce.checkout.limits import PROFILE_BYTES_MAX, PROFILE_S, TEXT_CHARS_MAX
@@ -241,7 +241,7 @@ async def profile_of(agent: str) -> AgentProfile:
     body = b""
     async with (
         asyncio.timeout(PROFILE_S),
-        httpx.AsyncClient(timeout=PROFILE_S, mounts=NO_PROXY_MOUNTS, verify=tls_context_for(agent)) as client,
+        new_httpx_client(httpx.AsyncClient, timeout=PROFILE_S, tls=tls_context_for(agent)) as client,
         client.stream("GET", agent, headers={"accept": "application/json"}) as answer,
     ):
         answer.raise_for_status()
