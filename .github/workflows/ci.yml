@@ -14,17 +14,21 @@ concurrency:
 
 jobs:
   test:
-    runs-on: ubuntu-24.04
+    runs-on: ubuntu-26.04
     timeout-minutes: 90
     # The tests install Debian's servers as root, and make network namespaces and loop devices.
     container:
-      image: python:3.15-bookworm
+      image: python:3.15-trixie
       options: --privileged --init
     steps:
       - uses: actions/checkout@v7
         with:
           # The history says what has changed, and has the earlier releases that some tests run.
           fetch-depth: 0
+      # Debian's Node.js is older than the one that the tests are written for.
+      - uses: actions/setup-node@v7
+        with:
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
@@ -40,11 +44,11 @@ jobs:
 
   # A sample of the tests, which needs no outside program. The job above has Linux.
   quick:
-    runs-on: macos-15
+    runs-on: macos-26
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v7
-      - uses: actions/setup-python@v6
+      - uses: actions/setup-python@v7
         with:
           python-version: "3.15"
       - run: make quick
@@ -55,19 +59,19 @@ jobs:
 
   # The other jobs test Kafka against librdkafka's mock cluster.
   kafka:
-    runs-on: ubuntu-24.04
+    runs-on: ubuntu-26.04
     timeout-minutes: 30
     services:
       kafka:
         # By default it is a single node that advertises localhost:9092.
-        image: apache/kafka:4.1.0
+        image: apache/kafka:4.4.0
         ports: ["9092:9092"]
         options: >-
           --health-cmd "/opt/kafka/bin/kafka-topics.sh --bootstrap-server localhost:9092 --list"
           --health-interval 5s --health-timeout 30s --health-retries 12
     steps:
       - uses: actions/checkout@v7
-      - uses: actions/setup-python@v6
+      - uses: actions/setup-python@v7
         with:
           python-version: "3.15"
       - run: make setup
@@ -81,7 +85,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        os: [ubuntu-24.04, ubuntu-24.04-arm, macos-15]
+        os: [ubuntu-26.04, ubuntu-26.04-arm, macos-26]
     runs-on: ${{ matrix.os }}
     timeout-minutes: 45
     steps:
