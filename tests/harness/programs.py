@@ -77,7 +77,7 @@ PROGRAMS = {
     "axe-core": Program(Installer.NPM, "axe-core@4.14.2"),
     # An OpenID Connect provider, and its runtime.
     "node": Program(Installer.APT, "nodejs"),
-    "oidc-provider": Program(Installer.NPM, "oidc-provider@9.17.0"),
+    "oidc-provider": Program(Installer.NPM, "oidc-provider@9.18.0"),
     # The book's TypeScript client. The generator needs TypeScript 5 under its own name.
     "eventsource": Program(Installer.NPM, "eventsource@5.1.9"),
     "openapi-fetch": Program(Installer.NPM, "openapi-fetch@0.17.0"),
