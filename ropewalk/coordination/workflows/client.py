@@ -47,7 +47,7 @@ from ropewalk.core.limits import DEADLINE_DEFAULT_S
 from ropewalk.core.machine import NO_ID
 from ropewalk.core.old_marks import without_type_stamp
 from ropewalk.core.sealed_values import are_same_values, is_sealed_value
-from ropewalk.errors import NotAccepted, Rejected, invalid
+from ropewalk.errors import Rejected, invalid
 from ropewalk.http.companions import ANYBODY, ask_as, call_companion, list_all, list_by_id, locate, not_refused
 from ropewalk.http.endpoints import CallOptions
 from ropewalk.http.problems import Problem
@@ -189,8 +189,6 @@ async def runs_with_keys(node: ServiceHandle, query: ListRuns) -> list[Listed]:
     runs, limit = list[Listed](), query.limit
     while True:
         page = sorted(await list_all(_RUNS.companion(node), query, Listed), key=attrgetter("position"))[: query.limit]
-        if not all(each.keyed for each in page):
-            raise NotAccepted("Runs can be listed by a prefix once the nodes that lead their journal are upgraded.")
         runs += [each for each in page if each.key is not None]
         if len(runs) >= limit or len(page) < query.limit:
             return runs[:limit]

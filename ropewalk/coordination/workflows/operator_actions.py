@@ -91,8 +91,8 @@ def operate(
         )
     if isinstance(settings, WorkflowSettings):
         settings = settings_of(settings.kept_s_of(command.id, run))
-    # The journal has the settings because replicas compare their writes, but not their timers: a replica of 0.2.0,
-    # which ignores the settings, stops at this record and does not save a state with another timer.
+    # The entry has the settings, as in every stored log. That made replicas of release 0.2.0, which ignored them,
+    # stop at this record: they compared their writes, but not their timers.
     added = with_entry(
         command.id, run, command.what, now_ns, value=settings, why=command.why, who=command.who, changes=changes
     )

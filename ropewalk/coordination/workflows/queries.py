@@ -21,7 +21,7 @@ from ropewalk.coordination.workflows import (
     repeated_starts,
 )
 from ropewalk.coordination.workflows.key_history import terms_of
-from ropewalk.coordination.workflows.limits import JOURNAL_PAGE_BYTES, JOURNAL_PAGE_MAX, RUNS_PAGE_MAX, UNENDED_MAX
+from ropewalk.coordination.workflows.limits import JOURNAL_PAGE_BYTES, JOURNAL_PAGE_MAX, RUNS_PAGE_MAX
 from ropewalk.coordination.workflows.messages import (
     FindUnfinishedRuns,
     GetJournal,
@@ -38,7 +38,6 @@ from ropewalk.coordination.workflows.messages import (
     ListOverdue,
     ListRepeatedStarts,
     ListRuns,
-    ListUnended,
     Query,
     View,
 )
@@ -103,8 +102,6 @@ def answer(state: Mapping[str, Value], query: Query) -> object:
             if without_ended:
                 runs = [(id_, run) for id_, run in runs if run.ended_ns is None]
             return [(id_, run.incarnation) for id_, run in runs if run.state is not State.COMPLETED]
-        case ListUnended():
-            return listed_ids(state, [State.RUNNING, State.PAUSED, State.COMPENSATING], "", UNENDED_MAX)
 
 
 def check(state: Mapping[str, Value]) -> None:

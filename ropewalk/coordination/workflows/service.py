@@ -375,9 +375,7 @@ async def _adopt_old_runs(_: ServiceHandle, own: ServiceHandle) -> None:
     async with open_tasks() as tasks:
         # Shards are newer than that.
         for each in own.partitions[: cast(Node, own).service.partitions]:
-            # A partition that a node of 0.2.0 still leads rejects the command.
-            errors = NotAccepted, OutcomeUnknown, Rejected
-            tasks.create_task(retry(partial(adopt, each), pause_s=1.0, on=errors))
+            tasks.create_task(retry(partial(adopt, each), pause_s=1.0, on=(NotAccepted, OutcomeUnknown)))
 
 
 def _vet(workflows: Mapping[str, Workflow], command: Command) -> None:

@@ -180,10 +180,10 @@ class ReplicaComparer:
         missing = await self._without_dropped(log, missing)
         return Verified(log, last, {k: v for k, v in digests.items() if k not in early}, missing | early)
 
-    async def digest_at(self, log: str, position: int, *, polls: bool = False) -> NodeReply:
+    async def digest_at(self, log: str, position: int) -> NodeReply:
         """Wait until this node's replica reaches a position, and return the digest of its state there.
 
-        A large state takes minutes to read. If the caller `polls`, each of its requests reads a part.
+        A large state takes minutes to read. So each request reads a part, and the caller repeats it.
         """
         loop = asyncio.get_running_loop()
         ends_s = loop.time() + _DIGEST_S
@@ -199,7 +199,7 @@ class ReplicaComparer:
             pinned.callback(unpin)
             reached, steps = digesting[:2] if digesting else await replica.begin_digest(Position(position))
             while not (digest := next(steps)):
-                if polls and loop.time() >= ends_s:
+                if loop.time() >= ends_s:
                     if (other := self._digesting.get((log, position))) is not None:
                         # Two callers ask for the same digest, and only one can be continued.
                         other.expiry.cancel()

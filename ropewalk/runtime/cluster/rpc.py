@@ -44,7 +44,7 @@ class NodeRequest(msgspec.Struct, frozen=True):
     digest: tuple[str, int] | None = None
     read: str = ""
     polls: bool = False
-    """Whether the sender repeats a request for a digest while the reply `is_pending`."""
+    """True with a `digest`. Without it, a node of release 0.12 reads a whole state before it replies."""
     empty: bool | None = None
     is_move: bool = False
     """True if an operator has asked for the `lead`. With `lead_on_traffic`, the node's whole release then leads."""

@@ -18,7 +18,6 @@ from ropewalk.coordination.workflows.messages import (
     Lead,
     Listed,
     ListRuns,
-    ListUnended,
     Note,
     Operate,
     Refused,
@@ -116,10 +115,10 @@ def test_a_timer_of_an_older_run_with_the_same_id_means_nothing(partition: Parti
 def test_a_stuck_run_takes_notes_and_goes_on_when_it_is_retried_or_cancelled(partition: Partition) -> None:
     for operated in (What.RETRIED, What.CANCELLED):
         partition.say(Note("r", 1, What.STUCK, why="a mistake"))
-        assert answer(partition.state, ListUnended()) == []
+        assert answer(partition.state, ListRuns(State.RUNNING)) == []
         partition.say(Note("r", 1, What.DONE, f"{operated}"))
         assert partition.say(Operate("r", operated, "ada")).state is State.RUNNING
-        assert answer(partition.state, ListUnended()) == ["r"]
+        assert [each.id for each in answer(partition.state, ListRuns(State.RUNNING))] == ["r"]
 
 
 def test_a_list_says_since_when_a_run_is_stuck_whatever_is_answered_later(partition: Partition) -> None:

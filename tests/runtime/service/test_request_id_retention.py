@@ -109,7 +109,7 @@ def test_two_comparisons_at_once_leave_nothing_pinned(monkeypatch):
             [local] = node.replicas
             comparer = ReplicaComparer(lambda: {"shop/0": local}, membership=None, rpc=None)
             position = local.partition.applied.position + 1
-            asked = asyncio.gather(*(comparer.digest_at("shop/0", position, polls=True) for _ in range(2)))
+            asked = asyncio.gather(*(comparer.digest_at("shop/0", position) for _ in range(2)))
             await asyncio.sleep(0)
             await node.call(Fill("", 0, 5))
             assert all(reply.is_pending for reply in await asked)

@@ -6,13 +6,12 @@ from contextlib import asynccontextmanager
 from datetime import timedelta
 from types import SimpleNamespace
 
-import msgspec
 import pytest
 
 from ropewalk import App, Flow, Refuse, open_engine, open_node
 from ropewalk.app.errors import AppUsageError
-from ropewalk.coordination.workflows import client, queries
-from ropewalk.errors import Failed, NotAccepted
+from ropewalk.coordination.workflows import queries
+from ropewalk.errors import Failed
 from ropewalk.http import serving
 from ropewalk.testing.virtual_time import run_virtual
 from tests.access.secured import problem, secured
@@ -236,19 +235,6 @@ def test_runs_with_keys_are_listed_while_the_journal_has_shards():
             assert [(each.key, each.waits_for) for each in page.items] == [(f"north:{n}", ["go"]) for n in (1, 3, 5)]
 
     run_virtual(main())
-
-
-def test_a_journal_of_the_last_release_which_ignores_the_prefix_gives_no_wrong_list(monkeypatch):
-    m, listed = claims(), queries._listed
-    monkeypatch.setattr(queries, "_listed", lambda state, q: listed(state, msgspec.structs.replace(q, id_prefix="")))
-
-    async def main():
-        async with m.app.open("memory:") as node:
-            await m.settle.using(key="east:1").call("plain")
-            with pytest.raises(NotAccepted, match="upgraded"):
-                await client.workflows(node, workflow="settle", prefix="north:")
-
-    asyncio.run(main())
 
 
 def test_only_an_operator_without_a_restriction_lists_runs_over_http(tmp_path):

@@ -11,16 +11,12 @@ import pytest
 
 from ropewalk import App, Flow, Refuse, this_step
 from ropewalk.app import Migration
-from ropewalk.app.node.background.job_service import kinds_of
 from ropewalk.app.node.once_in.identities import row_id
-from ropewalk.coordination.jobs.worker import running_jobs
-from ropewalk.coordination.workflows import client, journal_client, machine
+from ropewalk.coordination.workflows import client, machine
 from ropewalk.coordination.workflows.flow import WorkflowUsageError
 from ropewalk.coordination.workflows.messages import GetRun
 from ropewalk.coordination.workflows.state import State, What
 from ropewalk.errors import Failed, Rejected
-from ropewalk.http.problems import bad_request
-from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
 from tests.app.node.effects.journals import operate, state_of, view, virtual_node
 from tests.effects.machines import pause
@@ -450,26 +446,5 @@ def test_a_run_that_continues_without_any_step_can_be_cancelled():
             await client.cancel(node, run.id, who="ada")
             with pytest.raises(Rejected):
                 await run.result()
-
-    run_virtual(main())
-
-
-def test_a_separate_worker_waits_for_a_leader_that_can_continue_a_run(monkeypatch):
-    code, send, refused = chats(), journal_client.JournalClient._send, []
-
-    async def send_to_old_leader(self, number, notes):
-        if not refused and any(each.what is What.CONTINUED for each in notes):
-            refused.extend(notes if len(notes) == 1 else [])
-            raise bad_request("Invalid enum value 'continued'")
-        return await send(self, number, notes)
-
-    monkeypatch.setattr(journal_client.JournalClient, "_send", send_to_old_leader)
-
-    async def main():
-        async with code.app.open(MemoryEngine(), work=False) as node, running_jobs(node, kinds_of(code.app.code)):
-            run = await code.chat.start([])
-            for text in "a", "bye":
-                await run.answer("said", text)
-            assert (await run.result(), len(code.calls), len(refused)) == ((["a"], 1), 1, 1)
 
     run_virtual(main())
