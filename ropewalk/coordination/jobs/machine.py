@@ -77,7 +77,7 @@ class RecordPreview(NamedTuple):
 class JobMachine(StoreMachine, ReportingMachine):
     """The queues and schedules of one service: see `core.machine.Machine` and `Resharding`."""
 
-    version: Final = 11
+    version: Final = 12
     """Version 2 isolates the jobs that may kill their workers, and reads the last two fields of `Enqueue`.
 
     Version 3 splits off queues. Version 4 keeps a cancellation for the start that it has overtaken.
@@ -94,6 +94,7 @@ class JobMachine(StoreMachine, ReportingMachine):
     Version 11 lengthens `named_pauses` that would use up a job's default tries early.
     It also keeps the own limits of lanes, and gives a poll no job beyond the limits of its `limited` queues.
     Earlier workers get no job with a sealed digest: see `releases.may_misread`.
+    Version 12 keeps the parents of `releases`, so that one which was rolled back stays newer than later code.
     """
 
     def __init__(self, name: str, store: OrderedStore, partition: int = 0) -> None:

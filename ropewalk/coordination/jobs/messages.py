@@ -437,6 +437,8 @@ class Define(msgspec.Struct, frozen=True, tag="job_define", omit_defaults=True):
     types: dict[str, bytes] = {}
     ignores_archive: bool = False
     """For tests: hold no job."""
+    newer: tuple[_Release, ...] = ()
+    """The releases that the app's schema counts as newer. The queue misses a rollback to code without jobs."""
 
 
 class Fire(msgspec.Struct, frozen=True, tag="schedule_fire"):

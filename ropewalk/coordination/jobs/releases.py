@@ -1,13 +1,21 @@
-"""The order of an app's releases, by which a worker knows the jobs that it must leave to newer code.
+"""The order of an app's releases, by which code knows the values that it must leave to newer code.
+
+A release's *parent* is the one that ran when it was first deployed. So a rollback begins a branch:
+
+    old ─┬─ new                    rolled back
+         └─ hotfix ── hotfix 2
+
+Code can have removed a field on purpose only if the field's writer is in its `lineage`. All other releases count as
+newer, so `new` and the hotfixes are newer than each other. An app's schema has such a tree too.
 
 The queue doesn't read a job's stamp, except for the release with which that begins.
 
 Pure:       no I/O, clock or randomness.
-Checked by: tests/app/database/evolution/test_workers.py
+Checked by: tests/app/database/evolution/test_workers.py, test_hotfixes.py, tests/coordination/jobs/test_releases.py
 """
 
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final
 
 import msgspec
@@ -17,6 +25,9 @@ from ropewalk.coordination.jobs.shard_marks import shard_of
 from ropewalk.core.sealed_values import SEALED_START
 
 _KEPT: Final = 64
+
+_LEFT_BEHIND_KEPT: Final = 64
+"""A forgotten release counts as older. So those outside the lineage have their own bound, which no deploy uses up."""
 
 NO_STAMPS: Final = "Its worker runs Ropewalk 0.5.0 or earlier, which can't convert its values."
 
@@ -48,6 +59,29 @@ def may_misread(poll: Poll, job: LeasedJob) -> bool:
     return is_earlier and (SEALED_START in job.receipts or SEALED_START in job.context)
 
 
+def lineage(parents: Mapping[bytes, bytes], release: bytes) -> list[bytes]:
+    """Return a known release and its ancestors, oldest last."""
+    line = []
+    while release in parents:
+        line.append(release)
+        release = parents[release]
+    return line
+
+
+def unbranched(releases: Sequence[bytes]) -> dict[bytes, bytes]:
+    """Return the parents of releases that have followed each other without a rollback."""
+    return dict(zip(releases, [b"", *releases], strict=False))
+
+
+def pruned(parents: Mapping[bytes, bytes], current: bytes, lineage_max: int) -> dict[bytes, bytes]:
+    """Return a tree without the oldest ancestors of the current release, and the oldest of the other releases."""
+    line = lineage(parents, current)
+    left_behind = [each for each in parents if each not in line]
+    kept = {*line[:lineage_max], *left_behind[-_LEFT_BEHIND_KEPT:]}
+    # A forgotten parent may be deployed again as its own descendant.
+    return {each: parent if parent in kept else b"" for each, parent in parents.items() if each in kept}
+
+
 class Releases(msgspec.Struct):
     """The releases that a partition has `seen`, oldest first, and the `current` one of the nodes.
 
@@ -63,11 +97,43 @@ class Releases(msgspec.Struct):
     takers: dict[str, tuple[bytes, str]] | msgspec.UnsetType = msgspec.UNSET
     withheld: dict[str, list[str]] | msgspec.UnsetType = msgspec.UNSET
     """Since version 11: for a listed worker, the queues that give it no jobs because its code has stricter limits."""
+    parents: dict[bytes, bytes] | msgspec.UnsetType = msgspec.UNSET
+    """Since version 12: the parent of each release in `seen`."""
+    undeployed: list[bytes] | msgspec.UnsetType = msgspec.UNSET
+    """Since version 12: the releases that were never `current`. Their deploy gives them a new parent."""
 
     def add(self, release: bytes) -> None:
         """Take note of a release, unless it is known."""
-        if release not in self.seen:
+        if release in self.seen:
+            return
+        if self.parents is msgspec.UNSET:
             self.seen = [*self.seen, release][-_KEPT:]
+        else:
+            self.undeployed = [*(self.undeployed or ()), release]
+            self._keep(self.parents | {release: self.current}, self.current)
+
+    def descend(self, release: bytes, newer: Collection[bytes]) -> None:
+        """Give the nodes' next release its parent, unless it has run before. That is none of the `newer` ones."""
+        parents, undeployed = self.parents, self.undeployed or []
+        if parents is msgspec.UNSET:
+            # Up to version 11, only `current` told of a rollback.
+            parents = unbranched(self.seen)
+            line = lineage(parents, self.current)
+            undeployed = [each for each in self.seen if each not in line]
+        if release not in parents or release in undeployed:
+            parent = next((each for each in lineage(parents, self.current) if each not in newer), b"")
+            parents = parents | {release: parent}
+        self.undeployed = [each for each in undeployed if each != release]
+        self._keep(parents, release)
+
+    def _keep(self, parents: Mapping[bytes, bytes], current: bytes) -> None:
+        self.parents = pruned(parents, current, _KEPT)
+        self.seen = [*self.parents]
+        self.undeployed = [each for each in self.undeployed or () if each in self.parents]
+
+    def as_of_version_11(self) -> Releases:
+        """Return these releases as a partition with that version reads them in a message."""
+        return msgspec.structs.replace(self, parents=msgspec.UNSET, undeployed=msgspec.UNSET)
 
     def define(self, release: bytes, types: Mapping[str, bytes]) -> None:
         """Take note of the nodes' code."""
@@ -78,8 +144,14 @@ class Releases(msgspec.Struct):
     def newer_than(self, release: bytes) -> tuple[bytes, ...]:
         """Return the releases whose values a worker must read whole. That of the nodes is among them."""
         self.add(release)
-        later = dict.fromkeys([*self.seen[self.seen.index(release) + 1 :], self.current])
-        return tuple([each for each in later if each not in (release, b"")])
+        if self.parents is msgspec.UNSET:
+            later = dict.fromkeys([*self.seen[self.seen.index(release) + 1 :], self.current])
+            return tuple([each for each in later if each not in (release, b"")])
+        older = {*lineage(self.parents, self.current)[1:]}
+        if release != self.current:
+            # A hotfix's worker may have polled before the nodes were rolled back, so both lineages count.
+            older.intersection_update(lineage(self.parents, release))
+        return tuple([each for each in self.seen if each not in older and each != release])
 
     def decline(self, queue: str, id_: str, reason: str, release: bytes) -> None:
         """Take note that a worker of a release has left a job to others."""

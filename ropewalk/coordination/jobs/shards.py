@@ -321,6 +321,8 @@ class ShardTransitions(SplitTransitions):
             catalog.sharding, catalog.offset_ns, self._split.is_serving = Sharding(), announcement.offset_ns, True
             self._now_ns = self._log_ns + announcement.offset_ns
         sharding, catalog.releases = self._sharding, announcement.releases or msgspec.UNSET
+        if catalog.releases and not self._is_version_12:
+            catalog.releases = catalog.releases.as_of_version_11()
         sharding.local, sharding.serial = [each.name for each in announcement.local], announcement.serial
         sharding.draining = {name: each for name, each in sharding.draining.items() if name not in sharding.local}
         sharding.draining |= {name: (serial, []) for name, serial in announcement.draining.items()}

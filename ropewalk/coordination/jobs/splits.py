@@ -136,6 +136,8 @@ class SplitTransitions(Transitions):
             case messages.Poll(queues=names) if moved and not moved.keys().isdisjoint(names):
                 return Moved(moved)
             case messages.Define(queues, _) if moved:
+                if not self._is_version_12:
+                    command = replace(command, newer=())
                 shared = replace(command, schedules=[]) if self._is_version_5 else messages.Define([], [])
                 for name, partition in moved.items():
                     self._relay(partition, replace(shared, queues=[each for each in queues if each.name == name]))
@@ -178,7 +180,7 @@ class SplitTransitions(Transitions):
             case _Handover() as handover:
                 self._take_over(handover)
             case _Deployed(releases):
-                self._catalog.releases = releases
+                self._catalog.releases = releases if self._is_version_12 else releases.as_of_version_11()
             case _Scheduled(job):
                 self._enqueue(job)
 

@@ -157,6 +157,7 @@ class Transitions:
         self._is_version_9 = version >= 9
         self._is_version_10 = version >= 10
         self._is_version_11 = version >= 11
+        self._is_version_12 = version >= 12
         self.record = 0, 0
         self._sees_all_leases = True
         self._leases_in_bulk = True
@@ -964,6 +965,8 @@ class Transitions:
 
     def _define(self, command: messages.Define) -> Changed:
         defined = {settings.name: settings for settings in command.queues}
+        if command.release and self._is_version_12:
+            self._releases().descend(command.release, command.newer)
         if command.release and self._is_version_5:
             self._releases().define(command.release, command.types)
         for name in [*self._catalog.queues, *defined]:

@@ -150,6 +150,7 @@ class JobKind(msgspec.Struct, frozen=True):
     runs_to_end: Callable[[str], bool] = lambda _: False
     release: Callable[[], bytes] = bytes
     types: Callable[[], bytes] = bytes
+    newer: Callable[[], tuple[bytes, ...]] = tuple
     """For an app's jobs: see `releases.Releases`."""
     meter: FunctionMeter | None = None
     """Counts the attempts of an app's job for the console."""
@@ -165,7 +166,8 @@ def definition_of(
     """Return the command that puts some kinds of jobs, schedules and `others` among the queues into force."""
     types = {each.settings.name: each.types() for each in kinds if each.release()}
     release = max([each.release() for each in kinds], default=b"")
-    return Define([*(each.settings for each in kinds), *others], schedules, release, types)
+    newer = next((each.newer() for each in kinds if each.release()), ())
+    return Define([*(each.settings for each in kinds), *others], schedules, release, types, newer=newer)
 
 
 @asynccontextmanager

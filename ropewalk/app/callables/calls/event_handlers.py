@@ -156,7 +156,9 @@ def sources_routed_by_text(code: Subscriber) -> set[str]:
 
 def is_deployed_by(code: Subscriber, release: bytes) -> bool:
     """Return True if this code is a release, or was first deployed before it."""
-    return release == code.release or code.is_newer(release, None)
+    # Not `is_newer`: an announcement must not bind all code that follows a rollback.
+    own, orders = code.release, [each.releases for each in code.stored_schemas.values()]
+    return release == own or any(own in each and release in each[each.index(own) :] for each in orders)
 
 
 def message_for(
