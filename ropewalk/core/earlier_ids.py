@@ -8,8 +8,12 @@ stored reply doesn't say whose it is. So the leader looks under the earlier id i
     an equal command         gets that reply                is refused
     a purged reply           is refused                     is refused
 
+That id is also the present one of a caller who has the same name and no limits. So a reply counts only if it may be
+from an earlier release: see `ReplyStore.earlier_until_ns`.
+
 Pure:       no I/O, clock or randomness.
-Promise:    earlier ids are never logged; a leader of an earlier release ignores them.
+Promise:    earlier ids are never logged.
+Not given:  that difference for the replies that a partition had at its upgrade from 0.12.0, or has got by a split.
 Checked by: tests/app/callables/test_upgraded_retries.py
 """
 
@@ -85,7 +89,8 @@ def resolved(request: Request, replies: ReplyStore) -> Request:
     """Return a service's request under the id to log, or raise Rejected. For an app, `Proposal` decides."""
     if type(request) is not RekeyedRequest:
         return request
-    id_, entry = request.id, replies.entry_of(request.earlier.id)
+    id_ = request.id
+    entry = replies.entry_of(request.earlier.id) if replies.may_be_earlier(request.earlier.id) else None
     if entry and replies.entry_of(id_) is None and (is_purged(entry) or reply_in(entry, request.command) is not None):
         # A route's handler may have checked the owner, and then left it out of the command.
         has_owner = all(each.encode() in request.command for each in request.caller.only.values())

@@ -168,6 +168,16 @@ class Retention(msgspec.Struct, frozen=True, array_like=True, tag="retention"):
     period_ns: int = REQUEST_IDS_KEPT_S * 1_000_000_000
     bytes_max: int = UNLIMITED_BYTES
 
+    def as_note(self) -> RetentionNote:
+        """Return the note for the record that opens a term."""
+        return RetentionNote(self.period_ns, self.bytes_max, separates_tenants=True)
+
+
+class RetentionNote(Retention, frozen=True, array_like=True, tag="retention"):
+    """A term's `Retention`. Leaders since release 0.13.0 say that they store no reply under `core.earlier_ids`."""
+
+    separates_tenants: bool = False
+
 
 class Evaluated(msgspec.Struct, frozen=True, array_like=True, tag="evaluated"):
     """The results of a record's commands, which the leader has run: see `core.proposal`."""
@@ -190,7 +200,7 @@ Note = (
     | Result
     | Retry
     | Rewind
-    | Retention
+    | RetentionNote
     | Evaluated
     | Callers
     | Purge

@@ -74,6 +74,7 @@ from ropewalk.core.mailbox import (
     Receipt,
     Result,
     Retention,
+    RetentionNote,
     Retry,
     Rewind,
     Settings,
@@ -508,8 +509,8 @@ class Partition:
                         self._programs.append(shape.state)
                 case Settings(given):
                     self._settings = given
-                case Retention():
-                    self.replies.retention = note
+                case RetentionNote():
+                    self.replies.begin_term(note, time_ns=self.time_ns)
                     self.replies.adopt(self._sessions.take_all(), time_ns=self.time_ns)
                 case Retry(numbers):
                     again.extend(self.aside.take(numbers))

@@ -345,7 +345,10 @@ class Proposal:
 
     def _earlier_reply(self, request: RekeyedRequest) -> bytes | None:
         """Return the reply that follows from a request's earlier id, or None if the request is to run."""
-        if (entry := self._entry_of(request.earlier.id)) is None:
+        if (
+            not self._replies.may_be_earlier(request.earlier.id)
+            or (entry := self._entry_of(request.earlier.id)) is None
+        ):
             return None
         if is_purged(entry):
             return self.evaluation.withheld(None)

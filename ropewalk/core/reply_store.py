@@ -25,7 +25,7 @@ from ropewalk.core.codec import checksum, encode_value
 from ropewalk.core.deduplication import Reply
 from ropewalk.core.lsm.ordered_store import OrderedStore
 from ropewalk.core.machine import NO_ID, Failure, Request, Saved
-from ropewalk.core.mailbox import Retention
+from ropewalk.core.mailbox import Retention, RetentionNote
 
 _BUCKETS: Final = 256
 
@@ -62,6 +62,11 @@ class ReplyStore:
         self._state = _Buckets()
         self._purged_below = b""
         """The encoded number of the first bucket whose replies are not purged, or empty before any purge."""
+        self.earlier_until_ns: int | None = None
+        """The time until which leaders may have stored replies under `core.earlier_ids`, or None if they still may.
+
+        Only a leader acts on it. It is no part of the digest, since a snapshot of release 0.12.0 lacks it.
+        """
 
     @property
     def retention(self) -> Retention | None:
@@ -71,6 +76,25 @@ class ReplyStore:
     @retention.setter
     def retention(self, retention: Retention | None) -> None:
         self._state.retention = retention
+
+    def begin_term(self, note: RetentionNote, *, time_ns: int) -> None:
+        """Follow the note of a new leader."""
+        self._state.retention = Retention(note.period_ns, note.bytes_max)
+        if not note.separates_tenants:
+            self.earlier_until_ns = None
+        elif self.earlier_until_ns is None:
+            self.earlier_until_ns = max([time_ns, *(each.first_ns + 1 for each in self._state.buckets)])
+
+    def may_be_earlier(self, request_id: bytes) -> bool:
+        """Return True if a reply with this id may be from before `earlier_until_ns`."""
+        if self.earlier_until_ns is None:
+            return True
+        if not self._state.buckets or self._state.buckets[0].first_ns >= self.earlier_until_ns:
+            return False
+        if (stored := self.store.get(request_id)) is None:
+            return False
+        number = int.from_bytes(stored[:_NUMBER_BYTES])
+        return self._state.buckets[number - self._state.oldest_number].first_ns < self.earlier_until_ns
 
     @property
     def size(self) -> int:
@@ -172,6 +196,8 @@ class ReplyStore:
             bucket.first_ns, bucket.last_ns = bucket.first_ns - by_ns, bucket.last_ns - by_ns
         if state.evicted_ns is not None:
             state.evicted_ns -= by_ns
+        if self.earlier_until_ns is not None:
+            self.earlier_until_ns -= by_ns
 
     def purge(self, before_ns: int) -> None:
         """Forget the replies of all buckets that begin before a time. Their ids stay until they expire."""
@@ -189,14 +215,18 @@ class ReplyStore:
         """Return a snapshot. It has no parts if only earlier releases have written the log."""
         if self._state == _Buckets():
             return Saved({})
-        purged = {"replies_purged": self._purged_below} if self._purged_below else {}
-        return Saved({"reply_buckets": encode_value(self._state), **purged}).joined(self.store.save("reply_rows"))
+        parts = {"reply_buckets": encode_value(self._state), "replies_earlier": encode_value(self.earlier_until_ns)}
+        if self._purged_below:
+            parts["replies_purged"] = self._purged_below
+        return Saved(parts).joined(self.store.save("reply_rows"))
 
     def load(self, parts: Mapping[str, bytes | memoryview]) -> None:
         """Restore from a snapshot."""
         self._state = _Buckets()
         self.store.clear()
         self._set_purged(bytes(parts.get("replies_purged", b"")))
+        earlier = parts.get("replies_earlier")
+        self.earlier_until_ns = None if earlier is None else msgspec.msgpack.decode(earlier, type=int | None)
         if "reply_buckets" in parts:
             self._state = msgspec.msgpack.decode(parts["reply_buckets"], type=_Buckets)
             self.store.load(parts["reply_rows"])

@@ -39,6 +39,7 @@ from tests.http.test_connections import GET, Answer, Client, connected
 from tests.runtime.cluster.test_placement import cluster
 from tests.runtime.replicas.test_replicas import passed
 from tests.support import patient_httpx as httpx
+from tests.support.earlier_leaders import earlier_leaders  # noqa: F401
 from tests.support.waiting import Wait, until
 
 pytestmark = pytest.mark.anyio
@@ -278,6 +279,7 @@ async def test_a_bad_request_in_a_batch_costs_only_its_caller(make) -> None:
         assert len({msgspec.json.decode(callers[amount][0].body)["token"] for amount in (1, 2, 3)}) == 1
 
 
+@pytest.mark.usefixtures("earlier_leaders")
 async def test_a_key_that_may_have_been_another_tenants_refuses_only_its_own_call_of_a_batch() -> None:
     async with open_node(keyed(), open_engine("memory:")) as node:
         [route], terms, outcomes = Counted(node).direct_routes, pipeline.Terms(), {}

@@ -256,7 +256,7 @@ class Writer:
         for _ in range(attempts_max):
             notes: list[Note] = [
                 Opening(self._identity.partitions, self._partition.shape, self._partition.program.rules),
-                self._partition.own_retention,
+                self._partition.own_retention.as_note(),
             ]
             if isinstance(machine := self._partition.machine, Configured) and machine.settings:
                 notes.append(Settings(machine.settings))

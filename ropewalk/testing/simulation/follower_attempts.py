@@ -179,7 +179,8 @@ class _Node:
         self.read(len(self._simulation.log))
         if not self.term and self._in_flight is None:
             partition = self.partition
-            notes: list[Note] = [Opening(1, partition.shape, partition.program.rules), partition.own_retention]
+            opening = Opening(1, partition.shape, partition.program.rules)
+            notes: list[Note] = [opening, partition.own_retention.as_note()]
             self._append(self._writer.draft(Kind.TERM, partition.term + 1, [], notes=notes), None, [])
 
     def attempt(self, requests: list[Request], time_ns: int) -> Attempts:

@@ -18,20 +18,20 @@ from ropewalk.app.node.local_backend import EmbeddedBackend
 from ropewalk.app.state_machine.execution.evaluation import AppEvaluation
 from ropewalk.coordination.locks.service import coordination
 from ropewalk.core.earlier_ids import EarlierId, ForwardedCallers, RekeyedRequest, join_forwarded, split_forwarded
-from ropewalk.core.logged_callers import join_callers
-from ropewalk.core.machine import NO_ID, AttributedRequest, Request
-from ropewalk.core.mailbox import Callers
+from ropewalk.core.machine import NO_ID, Request
 from ropewalk.http.endpoints import operations_of
 from ropewalk.http.router import Router
 from ropewalk.storage.local.memory import MemoryEngine
+from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.access.secured import access_folder, secured
 from tests.app.database.evolution.test_interrupted_steps import OF_COMMAND, billing
 from tests.runtime.replicas.test_replicas import two_nodes
 from tests.runtime.served import Add, counters, with_operations
+from tests.support.earlier_leaders import earlier_leaders  # noqa: F401
 
 ADD = {"counter": "a", "amount": 1}
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("earlier_leaders")]
 
 ADA, BOB = (Caller("proxy:admin", ("client",), {"card": each}) for each in ("ada", "bob"))
 EARLIER_ADA = replace(ADA, shares_keys=True)
@@ -84,6 +84,45 @@ async def test_a_reply_under_the_current_key_comes_first(kind):
     c = canteen(kind)
     async with c.app.open("memory:"):
         assert [await c.call(caller, "ada", 5) for caller in (ADA, EARLIER_ADA, ADA)] == [1, 2, 1]
+
+
+@pytest.mark.parametrize("kind", KINDS)
+async def test_an_earlier_reply_is_found_after_the_upgrade_and_a_restart(kind, earlier_leaders, tmp_path):  # noqa: F811
+    c = canteen(kind)
+    for caller in EARLIER_ADA, ADA, ADA:
+        async with c.app.open(f"sqlite:{tmp_path}"):
+            assert await c.call(caller, "ada", 5) == 1
+        earlier_leaders.undo()
+
+
+@pytest.mark.parametrize(("kind", "rule"), [*((each, "card") for each in KINDS), ("command", IN_HANDLER)])
+@pytest.mark.parametrize("is_upgraded", [False, True])
+def test_a_namesake_without_limits_has_its_own_keys(kind, rule, is_upgraded, earlier_leaders):  # noqa: F811
+    c, engine, staff = canteen(kind, rule=rule), MemoryEngine(), Caller(ADA.name, ADA.roles)
+
+    async def main():
+        if is_upgraded:
+            async with c.app.open(engine, clock_ns=virtual_loop().now_ns):
+                await c.function.using(key="other", caller=EARLIER_ADA).call("ada", 5)
+            await asyncio.sleep(3_600)
+        earlier_leaders.undo()
+        results = []
+        for caller in staff, ADA, staff, ADA:
+            async with c.app.open(engine, clock_ns=virtual_loop().now_ns):
+                results.append(await c.call(caller, "ada", 5) - is_upgraded)
+        return results
+
+    assert run_virtual(main()) == [1, 2, 1, 2]
+
+
+async def test_a_namesake_without_limits_has_its_own_keys_in_a_service(tmp_path, earlier_leaders):  # noqa: F811
+    earlier_leaders.undo()
+    router = Router()
+    router.command("/add", "Add", Add, answer=int, owner={"card": "counter"})
+    async with secured(with_operations(counters(), *operations_of(router.endpoints)), tmp_path) as site:
+        body = ADD | {"counter": "ada"}
+        responses = [await site.http.post("/add", json=body, headers=each) for each in await users(site)]
+    assert [each.json() for each in responses] == [1, 2]
 
 
 @pytest.mark.parametrize("is_purged", [False, True])
@@ -261,13 +300,8 @@ async def test_an_apps_batch_of_commands_refuses_a_limited_caller(tmp_path):
     assert [each.status_code for each in responses] == [200, 403]
 
 
-def test_earlier_ids_reach_a_new_leader_and_are_ignored_by_an_old_one():
+def test_earlier_ids_reach_the_leader():
     sent = [Request(NO_ID, b"a"), RekeyedRequest(b"new", b"b", ADA, EarlierId(b"old", b"new", True))]
     plain, notes = split_forwarded(sent)
-    new, old = (
-        msgspec.msgpack.decode(msgspec.msgpack.encode(notes), type=list[each]) for each in (ForwardedCallers, Callers)
-    )
-    assert join_forwarded(plain, new) == sent
-    from_old = msgspec.msgpack.decode(msgspec.msgpack.encode(old), type=list[ForwardedCallers])
-    without = [sent[0], AttributedRequest(b"new", b"b", ADA)]
-    assert join_callers(plain, old) == join_forwarded(plain, from_old) == without
+    received = msgspec.msgpack.decode(msgspec.msgpack.encode(notes), type=list[ForwardedCallers])
+    assert join_forwarded(plain, received) == sent

@@ -33,6 +33,7 @@ from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.app.node.optimistic.simulation import SentCall, encoded_call, submit
 from tests.runtime.cluster.test_placement import Nodes
 from tests.runtime.replicas.test_replicas import passed
+from tests.support.earlier_leaders import earlier_leaders  # noqa: F401
 from tests.support.spans import collected
 
 CALLS = 40
@@ -175,6 +176,7 @@ async def test_concurrent_single_calls_share_a_batch_and_see_their_callers_but_n
         assert outcomes()["valid"] > CALLS - followers.FollowerPartition.calls_min
 
 
+@pytest.mark.usefixtures("earlier_leaders")
 @virtual
 async def test_a_limited_callers_retry_finds_its_reply_under_its_current_or_its_earlier_id():
     async with cluster() as nodes:
@@ -190,6 +192,7 @@ async def test_a_limited_callers_retry_finds_its_reply_under_its_current_or_its_
         assert await together(nodes[1], rekeyed) == [1] * 2 * CALLS
 
 
+@pytest.mark.usefixtures("earlier_leaders")
 @virtual
 async def test_an_earlier_id_that_is_used_while_an_attempt_is_under_way_counts():
     async with cluster() as nodes:
