@@ -19,6 +19,7 @@ from ropewalk.coordination.jobs.messages import (
     LANE_LIMITS_VERSION,
     AddShards,
     CancelJobs,
+    Changed,
     Command,
     Define,
     DropStream,
@@ -35,6 +36,7 @@ from ropewalk.coordination.jobs.messages import (
     shards_in,
 )
 from ropewalk.coordination.jobs.releases import Releases
+from ropewalk.coordination.jobs.rivals import AMBIGUOUS
 from ropewalk.coordination.jobs.shards import SHARD_TAG, ShardTransitions, next_return_ns
 from ropewalk.coordination.jobs.splits import MAIL_TAG, SplitTransitions, begin_split
 from ropewalk.coordination.jobs.state import (
@@ -95,6 +97,7 @@ class JobMachine(StoreMachine, ReportingMachine):
     It also keeps the own limits of lanes, and gives a poll no job beyond the limits of its `limited` queues.
     Earlier workers get no job with a sealed digest: see `releases.may_misread`.
     Version 12 keeps the parents of `releases`, so that one which was rolled back stays newer than later code.
+    It also fails a cancellation that has `rivals`.
     """
 
     def __init__(self, name: str, store: OrderedStore, partition: int = 0) -> None:
@@ -204,6 +207,8 @@ class JobMachine(StoreMachine, ReportingMachine):
                 continue
             if batch.version < 9:
                 command = _as_of_version(batch.version, command)
+            if batch.version < 12 and isinstance(command, CancelJobs):
+                command = msgspec.structs.replace(command, rivals=())
             if batch.version < 5 and isinstance(command, Enqueue):
                 command = msgspec.structs.replace(command, nonce=0, stamp=b"")
             if isinstance(command, Enqueue | CancelJobs) and (issued := command.issued):
@@ -216,6 +221,11 @@ class JobMachine(StoreMachine, ReportingMachine):
                 reply = change.receive(command)
             if isinstance(reply, Refused) and isinstance(command, Enqueue):
                 failures.append(Failure(Step.MESSAGE, index, f"Rejected: {reply.detail}"))
+            elif isinstance(command, CancelJobs) and command.rivals:
+                details = [
+                    each.detail for each in cast(Changed, reply).unchanged.values() if each.reason == AMBIGUOUS
+                ]
+                failures += [Failure(Step.MESSAGE, index, f"Rejected: {each}") for each in details]
         for command in commands:
             change.cause += 1
             if isinstance(command, AddShards) and not self.place.partition:

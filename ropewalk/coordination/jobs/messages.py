@@ -387,6 +387,8 @@ class CancelJobs(msgspec.Struct, frozen=True, tag="job_cancel", omit_defaults=Tr
     issued: Issued | None = None
     forgets: bool = False
     """Since version 9: delete each job as soon as it has ended. Its id stays used for as long as it would be kept."""
+    rivals: tuple[str, ...] = ()
+    """Since version 12: the other ids that a command's text may name. If one has had a job, nothing is cancelled."""
 
 
 class RemoveJobs(msgspec.Struct, frozen=True, tag="job_remove"):

@@ -47,6 +47,7 @@ from ropewalk.coordination.jobs.messages import (
 )
 from ropewalk.coordination.jobs.named_pauses import named_pause_min_ms
 from ropewalk.coordination.jobs.releases import NO_STAMPS, UNREADABLE, Releases, can_read, may_misread
+from ropewalk.coordination.jobs.rivals import AMBIGUOUS, ambiguity_of
 from ropewalk.coordination.jobs.state import (
     CANCELLATIONS,
     FAILED,
@@ -212,6 +213,8 @@ class Transitions:
                 return Changed(self._review_holds(position))
             case messages.Extend(ids, lease_ms):
                 return self._each(ids, lambda job: self._extend(job, lease_ms))
+            case messages.CancelJobs([id_], rivals=[_, *_] as rivals) if rival := self._known_rival(id_, rivals):
+                return Changed(0, {id_: Refused(AMBIGUOUS, ambiguity_of(id_, rival))})
             case messages.CancelJobs(ids, forgets=True):
                 return self._each(ids, self._erase)
             case messages.CancelJobs(ids, who, why):
@@ -339,6 +342,15 @@ class Transitions:
     def _is_forgotten(self, queue: Queue, id_: str) -> bool:
         row = (queue.forgotten_until_ns or 0) > self._now_ns and self._store.get(_forgotten_key(queue.name, id_))
         return bool(row and _CANCELLATION_ROWS.decode(row)[1] > self._now_ns)
+
+    def _known_rival(self, id_: str, rivals: Sequence[str]) -> str:
+        """Return one of the `rivals` of a stored job that its queue has or remembers, or an empty text."""
+        if (job := job_with_id(self._store, id_)) is not None:
+            for each in rivals:
+                has_run = self._store.get(run_counts_of(job.queue) + checksum(each.encode()))
+                if has_run or self._store.get(_forgotten_key(job.queue, each)) or job_with_id(self._store, each):
+                    return each
+        return ""
 
     def _has_begun(self, job: Job) -> bool:
         return job.last_attempt > 0 or job.id in self._catalog.leases

@@ -203,7 +203,11 @@ def _apply(state: Mapping[str, Value], entry: keyed.Entry[Command | Timer | Mess
             callers_id, command = command.callers_id, msgspec.structs.replace(command, callers_id=msgspec.UNSET)
             if callers_id and entry.version >= rules.CALLERS_RUNS_ARE_ANSWERED:
                 keyed_id = unclaimed.preferred(state, callers_id, keyed_id)
-            if (id_ := unclaimed.addressee(state, command.id, keyed_id)) is None:
+            if entry.version >= rules.TEXTS_NAME_ONE_RUN:
+                id_ = unclaimed.only_addressee(state, command, keyed_id)
+            else:
+                id_ = unclaimed.addressee(state, command.id, keyed_id)
+            if id_ is None:
                 if entry.sender:
                     return unclaimed.keep(state, command, now_ns)
                 why = f"No run with the id or key {command.id!r} has claimed the answer {command.name!r}."
@@ -230,6 +234,7 @@ def _apply(state: Mapping[str, Value], entry: keyed.Entry[Command | Timer | Mess
         case ForgetHistory():
             return key_history.expire(state, command)
         case Operate(issued=Issued()):
+            unclaimed.check_rivals(state, command.id, command.rivals or ())
             applied = _apply_to_run(state, entry, command)
             return applied if applied.writes else unclaimed.keep(state, command, now_ns)
         case ExpireUnclaimed():

@@ -175,6 +175,8 @@ class Operate(msgspec.Struct, frozen=True, tag="workflow_operate", gc=False):
     if_state: State | msgspec.UnsetType = msgspec.UNSET
     forgets: bool | msgspec.UnsetType = msgspec.UNSET
     """For a cancellation: see `erasure`."""
+    rivals: list[str] | msgspec.UnsetType = msgspec.UNSET
+    """The other ids that a command's text may name. If one of them has had a run, the cancellation fails."""
 
 
 class Rerun(msgspec.Struct, frozen=True, tag="workflow_rerun", omit_defaults=True, gc=False):
@@ -544,10 +546,6 @@ class ListRuns(msgspec.Struct, frozen=True, tag="workflow_list", gc=False):
     states: Sequence[State] = ()
 
 
-class ListUnended(msgspec.Struct, frozen=True, tag="workflow_unended", gc=False):
-    """List the ids of one partition's runs that have not ended and are not stuck, for release 0.2.0."""
-
-
 class FindUnfinishedRuns(msgspec.Struct, frozen=True, tag="workflow_unfinished", gc=False):
     """Get the ids and incarnations of those of these runs that a partition has, and that have not completed.
 
@@ -714,8 +712,8 @@ Command = (
 Timer = TimeOver | Forget | Wake | ExpireUnclaimed | ReportOvertaken | ForgetIncident | ForgetHistory
 Message = JobEnded | StartChild | ChildEnded | StreamBegun | AnswersClaimed
 Query = (
-    GetRun | GetSummary | GetJournal | GetJournals | ListRuns | ListNewest | ListUnended | ListOverdue | ListIncidents
-    | ListDirect | ListRepeatedStarts | FindUnfinishedRuns
+    GetRun | GetSummary | GetJournal | GetJournals | ListRuns | ListNewest | ListOverdue | ListIncidents | ListDirect
+    | ListRepeatedStarts | FindUnfinishedRuns
 )  # fmt: skip
 Reply = Summary | Refused | Granted | GrantedJobs | int
 """The reply to a workflow command. `Note` gets an entry number, and `Lead` a term number."""

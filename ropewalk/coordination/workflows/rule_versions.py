@@ -27,7 +27,7 @@ from ropewalk.coordination.workflows.messages import (
 )
 from ropewalk.coordination.workflows.state import NO_OUTLINE, What
 
-VERSION: Final = 16
+VERSION: Final = 17
 """The newest version of the rules."""
 
 FUNCTIONS_RUN_AS_JOBS: Final = 2
@@ -150,9 +150,14 @@ KEYS_ARE_INDEXED: Final = 16
 DIGESTS_MAY_BE_SEALED: Final = 16
 """From this version, a run with a sealed digest has activations that only workers since release 0.12 take."""
 
+TEXTS_NAME_ONE_RUN: Final = 17
+"""From this version, a command's message fails if its text is the id of one run and the key of another."""
+
 
 def as_of(command: Command | Timer | Message, version: int) -> Command | Timer | Message:
     """Return a command with the fields of versions 8 and later as a leader of `version` has treated them."""
+    if version < TEXTS_NAME_ONE_RUN and isinstance(command, Operate):
+        command = msgspec.structs.replace(command, rivals=msgspec.UNSET)
     if version < ENDS_MAY_BE_CONDITIONAL and isinstance(command, Note) and command.follows:
         command = msgspec.structs.replace(command, follows=None)
     if version < KEYS_ARE_INDEXED and isinstance(command, Start) and command.terms and command.terms.key:

@@ -20,6 +20,8 @@ import msgspec
 
 from ropewalk.coordination.jobs.limits import CANCELLATION_KEPT_S
 from ropewalk.coordination.jobs.messages import Issued
+from ropewalk.coordination.jobs.rivals import ambiguity_of
+from ropewalk.coordination.workflows.key_history import has_had_run
 from ropewalk.coordination.workflows.limits import ANSWER_KEPT_S, EARLY_MAX, WAITING_ANSWERS_BYTES_MAX
 from ropewalk.coordination.workflows.messages import Answer, ExpireUnclaimed, Operate
 from ropewalk.coordination.workflows.state import QueuedRun, Run, Unclaimed, Value, entry_key
@@ -42,6 +44,31 @@ def addressee(state: Mapping[str, Value], id_: str, keyed_id: str) -> str | None
     if isinstance(by_key, Run) and not (isinstance(by_id, Run) and by_id.workflow == by_key.workflow):
         return keyed_id
     return id_ if isinstance(by_id, Run) else None
+
+
+def only_addressee(state: Mapping[str, Value], answer: Answer, keyed_id: str) -> str | None:
+    """Do as `addressee` does. Raises Rejected if the answer names two runs of its workflow."""
+    if answer.id == answer.keyed_id:
+        return addressee(state, keyed_id, keyed_id)
+    workflow = keyed_id.partition(":")[0].partition("~")[0]
+    by_id = state.get(answer.id)
+    is_own = (
+        by_id.workflow == workflow
+        if isinstance(by_id, Run)
+        else answer.id.startswith((f"{workflow}:", f"{workflow}~"))
+    )
+    if is_own:
+        check_rivals(state, answer.id, [keyed_id])
+        check_rivals(state, keyed_id, [answer.id])
+    return addressee(state, answer.id, keyed_id)
+
+
+def check_rivals(state: Mapping[str, Value], id_: str, rivals: Sequence[str]) -> None:
+    """Raise Rejected if a run exists, and the text that has named it may mean another run, even a deleted one."""
+    if rivals and isinstance(state.get(id_), Run):
+        for each in rivals:
+            if isinstance(state.get(each), Run) or has_had_run(state, each):
+                raise Rejected(ambiguity_of(id_, each))
 
 
 def preferred(state: Mapping[str, Value], callers_id: str, keyed_id: str) -> str:

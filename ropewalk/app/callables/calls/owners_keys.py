@@ -1,0 +1,39 @@
+"""Recognizes a tenant's key that has the form of an id, in `cancel`, `forget` and `answer`, which take either.
+
+A keyed run has the id `FUNCTION:KEY`. So with keys such as `TENANT:ID`, each key of a tenant that has the function's
+name is also the id of another tenant's run.
+
+    the text                                       names
+    begins with the command's owner                only the work with that key
+    else, if there is work for only one reading    that work
+    else                                           nothing: the queue or the journal makes a dead letter of it
+
+Checked by: tests/app/callables/test_ids_and_keys.py
+"""
+
+import re
+from collections.abc import Iterator, Mapping
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from ropewalk.app.database.transactions.transaction import Transaction
+
+if TYPE_CHECKING:
+    from ropewalk.app.callables.calls.functions import Function
+
+_NAME_END: Final = re.compile(r"\W")
+
+
+def is_owners_key(text: str, transaction: Transaction, commands: Mapping[str, Function[Any, Any]]) -> bool:
+    """Return True if the name at the beginning of a text is the running command's owner, and so no function's."""
+    name = _NAME_END.split(text, maxsplit=1)[0]
+    return any(each.startswith(name) and text.startswith(each) for each in _owners(transaction, commands))
+
+
+def _owners(transaction: Transaction, commands: Mapping[str, Function[Any, Any]]) -> Iterator[str]:
+    if transaction.caller is not None:
+        yield from transaction.caller.only.values()
+    if (call := transaction.call) is not None and (command := commands.get(call.name)) is not None and command.owner:
+        arguments = msgspec.json.decode(call.arguments)
+        yield from (value for name in command.owner.values() if isinstance(value := arguments.get(name), str))
