@@ -13,25 +13,27 @@ Checked by: tests/app/callables/test_ids_and_keys.py
 
 import re
 from collections.abc import Iterator, Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import Final, Protocol
 
 import msgspec
 
 from ropewalk.app.database.transactions.transaction import Transaction
 
-if TYPE_CHECKING:
-    from ropewalk.app.callables.calls.functions import Function
-
 _NAME_END: Final = re.compile(r"\W")
 
 
-def is_owners_key(text: str, transaction: Transaction, commands: Mapping[str, Function[Any, Any]]) -> bool:
+class _Command(Protocol):
+    @property
+    def owner(self) -> Mapping[str, str]: ...
+
+
+def is_owners_key(text: str, transaction: Transaction, commands: Mapping[str, _Command]) -> bool:
     """Return True if the name at the beginning of a text is the running command's owner, and so no function's."""
     name = _NAME_END.split(text, maxsplit=1)[0]
     return any(each.startswith(name) and text.startswith(each) for each in _owners(transaction, commands))
 
 
-def _owners(transaction: Transaction, commands: Mapping[str, Function[Any, Any]]) -> Iterator[str]:
+def _owners(transaction: Transaction, commands: Mapping[str, _Command]) -> Iterator[str]:
     if transaction.caller is not None:
         yield from transaction.caller.only.values()
     if (call := transaction.call) is not None and (command := commands.get(call.name)) is not None and command.owner:
