@@ -29,10 +29,10 @@ class StatementQuery(Query[[], None]):
         self.code = self._registry = code
 
     def run(
-        self, transaction: Transaction, json: bytes, is_enqueued: bool = False, keeps_zones: bool = False
+        self, transaction: Transaction, json: bytes, is_enqueued: bool = False, is_for_step: bool = False
     ) -> bytes:
         """Run the `statement` in the arguments, and return its `columns`, `types` and `rows`."""
-        del is_enqueued, keeps_zones
+        del is_enqueued, is_for_step
         code, statement = self._registry, msgspec.json.decode(json)["statement"]
         if statement == SCHEMA_STATEMENT:
             tables = map(transaction.table, code.tables.values())

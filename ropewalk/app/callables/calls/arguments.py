@@ -21,7 +21,7 @@ from contextlib import suppress
 from enum import Enum
 from functools import cached_property
 from itertools import islice
-from typing import Any, Final, Literal, get_args, get_origin
+from typing import Any, Final
 
 import msgspec
 from msgspec import Raw
@@ -42,7 +42,6 @@ from ropewalk.app.database.evolution.shapes import ANY, ARGUMENTS, Catalog, Shap
 from ropewalk.app.database.evolution.stamps import AppCode, Declared, Stamp
 from ropewalk.app.database.limits import NESTING_MAX
 from ropewalk.app.database.rows.arguments.codecs import (
-    CONSTANT_FACTORIES,
     INVALID,
     Codec,
     is_invalid_model,
@@ -51,11 +50,11 @@ from ropewalk.app.database.rows.arguments.codecs import (
 )
 from ropewalk.app.database.rows.arguments.layouts import NO_DEFAULT, DeclaredField, default_json, layout_of, rewritten
 from ropewalk.app.database.rows.arguments.stored import is_stored_row
+from ropewalk.app.database.rows.arguments.unset_fields import is_derived, without_unset
 from ropewalk.app.database.rows.codec import TAG_BYTES
 from ropewalk.app.database.rows.models.forms import (
     INTEGER_LENGTH_MAX,
     check_limits,
-    contents,
     differences,
     has_named_zone,
     same,
@@ -64,7 +63,6 @@ from ropewalk.app.database.rows.models.origins import all_rows, marks_of
 from ropewalk.app.database.rows.serialization.data_keys import opened_json
 from ropewalk.app.database.rows.serialization.encodings import EncodingError, encoding_classes
 from ropewalk.app.database.rows.serialization.sealed_values import is_sealed, sealed_json
-from ropewalk.app.database.store.keys import field_names
 from ropewalk.app.errors import AppUsageError, Refuse
 from ropewalk.core.codec import checksum
 from ropewalk.core.json_layouts import ROOT, Layout, LayoutNode, are_equal, canonical, decode_exactly
@@ -305,7 +303,7 @@ class Arguments:
         json = restored_order(self.opened(json))
         if not stamp:
             # Only a schedule still writes no stamp.
-            if self._members(json).keys() <= {"due"}:
+            if self._members(json).keys() <= {"due", VALIDATED}:
                 return Converted(json)
             json, stamp = old_stamps.of_arguments(json, self.declared)
         return convert(json, stamp, self.declared, reading, self.loader, deploy=deploy, is_newer=is_newer)
@@ -460,7 +458,7 @@ class Arguments:
                     f"{self._function_name}. Pass a deque without one, and bound it in the function."
                 )
             value = self._codecs[name].exact.load_exact(bytes(raw))
-            given[name] = Raw(_without_unset(bytes(given[name]), value, also_derived=True))
+            given[name] = Raw(without_unset(bytes(given[name]), value, also_derived=True))
         return _SORTED.encode(given)
 
     def for_outbox(self, sent: bytes, json: bytes) -> bytes:
@@ -499,7 +497,7 @@ class Arguments:
                 codec, value = self._codecs[name], values[name]
                 if validated.get(name) == _IN_PLACE or codec.dump(value) == codec.dump(value):
                     continue
-                if same(codec.load(plain := _without_unset(codec.dump_plain(value), value)), value):
+                if same(codec.load(plain := without_unset(codec.dump_plain(value), value)), value):
                     given[name], is_changed = Raw(plain), True
                     if name in validated:
                         validated[name] = Raw(codec.exact.dump(value))
@@ -664,28 +662,15 @@ def _arrives(loaded: Any, value: Any) -> bool:
         same(loaded, value)
         and not has_named_zone(value)
         and not any(
-            _is_derived(old, name)
+            is_derived(old, name)
             for old, new in zip(all_rows(value), all_rows(loaded), strict=True)
             for name in getattr(new, "model_fields_set", ())
         )
     )
 
 
-def _is_derived(model: Any, name: str) -> bool:
-    field = type(model).model_fields.get(name)
-    if (
-        field is None
-        or name in model.model_fields_set
-        or field.default_factory
-        or same(getattr(model, name), field.default)
-    ):
-        return False
-    is_validated = field.validate_default or model.model_config.get("validate_default")
-    return bool(is_validated) and contents(getattr(model, name)) is None
-
-
 def _sent(codec: Codec, value: Any) -> bytes:
-    return _without_unset(codec.dump(value), value) if codec.has_models else codec.dump(value)
+    return without_unset(codec.dump(value), value) if codec.has_models else codec.dump(value)
 
 
 def _survives_validation(codec: Codec, value: Any) -> bool:
@@ -701,7 +686,7 @@ def _faithful(codec: Codec, value: Any, *, may_have_aged: bool) -> bytes | None:
     with suppress(*INVALID):
         if same(codec.load(serialized := _sent(codec, value)), value):
             return serialized
-    plain = _without_unset(codec.dump_plain(value), value)
+    plain = without_unset(codec.dump_plain(value), value)
     if codec.misreads_plain(value):
         return None
     is_validated = any(map(_validates_itself, all_rows(value)))
@@ -738,51 +723,6 @@ def _validates_itself(value: object) -> bool:
     return hasattr(value, "__post_init__") or (
         hasattr(value, "__pydantic_validator__") and not marks_of(value).is_raw
     )
-
-
-def _without_unset(json: bytes, value: Any, *, also_derived: bool = False) -> bytes:
-    """Return a value's JSON without the unset fields of its models, if validation gives them the same defaults."""
-    removed = []
-
-    def visit(data: Any, value: Any) -> None:
-        if getattr(value, "__pydantic_root_model__", False):
-            return visit(data, value.root)
-        if type(data) is dict and (names := field_names(type(value))) is not None:
-            for name, field in getattr(type(value), "model_fields", {}).items():
-                if (
-                    name not in value.model_fields_set
-                    and name in data
-                    and (_is_default(getattr(value, name), field) or (also_derived and _is_derived(value, name)))
-                ):
-                    removed.append(data.pop(name))
-            keys = getattr(value, "__struct_encode_fields__", names)
-            pairs: Any = [
-                (data[key], getattr(value, name)) for key, name in zip(keys, names, strict=True) if key in data
-            ]
-        elif type(data) is dict:
-            pairs = zip(data.values(), value.values(), strict=False) if isinstance(value, Mapping) else ()
-        else:
-            pairs = zip(data, value, strict=False) if type(data) is list and isinstance(value, list | tuple) else ()
-        for inner_data, inner in pairs:
-            if type(inner_data) in (dict, list):
-                visit(inner_data, inner)
-        return None
-
-    visit(data := decode_exactly(json), value)
-    return msgspec.json.encode(data) if removed else json
-
-
-def _is_default(value: object, field: Any) -> bool:
-    if get_origin(field.annotation) is Literal and len(get_args(field.annotation)) == 1:
-        # It may be a union's discriminator.
-        return False
-    if (factory := field.default_factory) is None:
-        return same(value, field.default)
-    if hasattr(factory, "model_fields") and type(value) is factory:
-        return all(
-            _is_default(getattr(value, name), each) for name, each in field.default_factory.model_fields.items()
-        )
-    return factory in CONSTANT_FACTORIES and value == factory()
 
 
 def _quoted_decimal(data: Any, node: LayoutNode) -> Any:

@@ -28,6 +28,7 @@ from ropewalk.app.database.evolution.stamps import AppCode, Declared, Stamp, dec
 from ropewalk.app.database.evolution.untyped_replies import ReplyPrefixes, check_prefix
 from ropewalk.app.database.rows.arguments.codecs import INVALID, Codec
 from ropewalk.app.database.rows.arguments.layouts import layout_of, rewritten
+from ropewalk.app.database.rows.arguments.unset_fields import without_unset
 from ropewalk.app.database.rows.codec import MARK, TAG_BYTES, RowCodec
 from ropewalk.app.database.rows.models.forms import NATIVE, TAG, VALUE, differences, has_named_zone, same
 from ropewalk.app.database.rows.models.origins import all_rows
@@ -107,7 +108,7 @@ class ResultCodec:
             return codec.load(json)
         # Validators count only if they undo the serializers, or change nothing.
         with suppress(*INVALID):
-            if (again := codec.dump_public(value := codec.load(json))) == json:
+            if (again := codec.dump_public(value := codec.load(json))) == json or without_unset(again, value) == json:
                 return value
             # A serializer that encrypts gives other JSON at each call.
             if not codec.classes and again != codec.dump_public(value) and same(codec.load(again), value):
@@ -137,6 +138,12 @@ class ResultCodec:
             return codec.exact.dump_stored(codec.exact.validated_copy(result))
         return self.encode(result)
 
+    def without_unset(self, json: bytes, result: object) -> bytes:
+        """Return a result's JSON for a step, whose workflow gets the unset fields of its models as unset."""
+        given = without_unset(json, result) if self.codec.has_models else json
+        # Another class may have other defaults.
+        return given if given is json or self.codec.fits_exactly(result) else json
+
     def with_zones(self, json: bytes, result: object) -> bytes:
         """Return a result's JSON for a step: as a row, if it has time zones. It gains nothing but their names."""
         if has_named_zone(result):
@@ -157,6 +164,8 @@ class ResultCodec:
         if json == b"null":
             return Stamped(json, b"")
         declared = self.declared
+        if is_step and result is not None and not json.endswith(MARK):
+            json = self.without_unset(json, result)
         if is_step and self.codec.has_code and declared.tables:
             with suppress(AttributeError, *INVALID):
                 stored = self.codec.exact.dump_stored(self.decode_whole(json))
@@ -276,6 +285,11 @@ class ResultCodec:
     def may_have_zones(self) -> bool:
         """True if the return type declares a datetime."""
         return any(each.cls is datetime for each in self.codec.exact.forms)
+
+    @cached_property
+    def differs_for_steps(self) -> bool:
+        """True if a step may get more of a result than its JSON has: time zones, and which fields are unset."""
+        return self.may_have_zones or self.codec.has_models
 
     @cached_property
     def encodings(self) -> list[Encoded]:
