@@ -27,7 +27,7 @@ from ropewalk.app.callables.calls.outbox_writers import link_schema
 from ropewalk.app.callables.registry import Registry
 from ropewalk.app.database.transactions.transaction import CURRENT
 from ropewalk.app.errors import AppUsageError
-from ropewalk.app.node.once_in.identities import row_id, stored_incarnation
+from ropewalk.app.node.once_in.identities import is_due_time, row_id, stored_incarnation
 from ropewalk.app.node.once_in.results import RecordedFunction
 from ropewalk.app.node.once_in.table import SQLITE_TABLE_SQL, TABLE_SQL, grants_sql
 from ropewalk.coordination.jobs.messages import FinalFailure
@@ -81,7 +81,10 @@ class StepAttempt(Step, frozen=True, kw_only=True):
         uses.append(use)
         if self._on_sharing_identity is not None:
             self._on_sharing_identity()
-        row = _CommitRow(driver, self._code, identity, str(key), self._input_digest())
+        # Release 0.12.0 has spelled the same due time without its zone.
+        row = _CommitRow(
+            driver, self._code, identity, str(key), b"" if is_due_time(identity) else self._input_digest()
+        )
         return cast(R, driver.run(_call_once(driver, row, RecordedFunction(call, self._code), uses)))
 
 

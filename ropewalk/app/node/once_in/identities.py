@@ -29,12 +29,17 @@ def identity_of(job: LeasedJob) -> StepIdentity:
     return StepIdentity(run, int(incarnation), step, is_undo=role != "step")
 
 
+def is_due_time(identity: StepIdentity) -> bool:
+    """Return True for a scheduled run, whose id stands for its arguments."""
+    return _DUE_TIME.fullmatch(identity.run) is not None
+
+
 def stored_incarnation(identity: StepIdentity) -> int | None:
     """Return the incarnation, or 0 if only a restore can start another run with this id."""
     if identity.incarnation is not None and identity.incarnation < 0:
         # An earlier run with this id may have continued as new.
         return identity.incarnation
-    is_unique = _DUE_TIME.fullmatch(identity.run) or (identity.step and is_child_id(identity.run))
+    is_unique = is_due_time(identity) or (identity.step and is_child_id(identity.run))
     return 0 if is_unique else identity.incarnation
 
 

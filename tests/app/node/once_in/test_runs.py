@@ -11,6 +11,7 @@ import pytest
 
 from ropewalk import App, Flow, Refuse, this_step
 from ropewalk.app import Migration
+from ropewalk.app.database.rows.arguments.codecs import to_json
 from ropewalk.app.errors import AppUsageError
 from ropewalk.app.node.once_in.attempt import _TEST_SALTS
 from ropewalk.app.node.once_in.identities import row_id
@@ -117,6 +118,25 @@ def test_work_that_a_restore_of_the_app_repeats_writes_nothing_but_a_resent_star
         test.advance(hours=1)
     assert sales(sql) == [*before, "resent"]
     assert len(app.results) == 2 * len(before) + 1
+
+
+def test_a_due_time_that_a_restore_repeats_writes_nothing_though_it_has_gained_its_zone(sql, monkeypatch):
+    app, results = App("shop"), []
+
+    @app.schedule("0 2 1 1 *", tz="Europe/Berlin")
+    @app.job
+    def yearly(due: datetime) -> None:
+        results.append((sell_once(sql.url, "scheduled"), str(due.tzinfo)))
+
+    with app.test(now=NOW) as test:
+        backup = deepcopy(test._logs)
+        with monkeypatch.context() as earlier:
+            earlier.setattr(yearly.arguments, "encode", lambda given, **_: (to_json(given), given))
+            test.advance(hours=3)
+        test._logs = backup
+        test.restart()
+        test.advance(hours=1)
+    assert (results, sales(sql)) == ([(1, "UTC+01:00"), (1, "Europe/Berlin")], ["scheduled"])
 
 
 def billing(url, *, fails=lambda: False, fee=0):
