@@ -107,8 +107,10 @@ def migrated(table: StoredTable, key: bytes, stored: bytes) -> tuple[Any, bytes]
 def check_lossless(table: StoredTable, stored: bytes, json: bytes, retyped: Collection[str]) -> None:
     """Raise ValueError if a `retyped` field of a stored row loses members or digits in its migrated JSON."""
     old, new = map(table.codec.clear_data, (table.renamed_fields(stored), msgspec.json.decode(json)))
+    # `StoredTable.rewritten` keeps the values of hidden fields.
+    exempt = [*table.definition.dropped, *(table.schema.unknown.fields if table.schema.unknown else ())]
     for path in lost_paths({name: each for name, each in old.items() if name in retyped}, new, ""):
-        if not any(f"{path}.".startswith(f"{each}.") for each in table.definition.dropped):
+        if not any(f"{path}.".startswith(f"{each}.") for each in exempt):
             raise ValueError(f"`{path}` would be lost")
     for name in sorted(old.keys() & new.keys() & {*retyped}):
         if loss := loss_between(without_tags(old[name]), without_tags(new[name]), name):

@@ -25,6 +25,7 @@ from ropewalk.app.database.store.schema import Schema, TableSchema
 from ropewalk.app.state_machine.deploys.additions import additions, loosened_fields, other_changes
 from ropewalk.app.state_machine.deploys.hidden_fields import as_seen_by, hidden_paths
 from ropewalk.app.state_machine.deploys.migrations import reconciled
+from ropewalk.app.state_machine.deploys.new_fields import only_adds
 from ropewalk.app.state_machine.deploys.schema_history import earlier_version, has_run, way_back
 from ropewalk.core.lsm.ordered_store import OrderedStore
 
@@ -35,6 +36,8 @@ def order_problems(stored: Schema, code: Registry) -> Iterator[str]:
         return
     is_recorded = any(each.id == earlier.id for each in stored.history)
     own = reconciled(Schema(), code, OrderedStore()).tables
+    # Such code may bring back what a hotfix has never had.
+    is_left_behind = code.release in stored.newer_than(stored.last_leader)
     for name, definition in code.tables.items():
         table, advice = stored.tables.get(name), f"deploy this code with {way_back(stored)}"
         if table is None:
@@ -48,9 +51,13 @@ def order_problems(stored: Schema, code: Registry) -> Iterator[str]:
                 "write a Migration with the inverse. If this code does read the upgraded rows, "
                 f"{keep}use {way_back(stored)}"
             )
-        elif not definition.has_fields_of(table.newest) and (
-            change := _field_change(name, own[name], table.newest, definition.codec)
-            or ("" if has_run(stored, code) else f"changed the fields of {name}")
+        elif (
+            not definition.has_fields_of(table.newest)
+            and not (is_left_behind and only_adds(table, own[name], definition))
+            and (
+                change := _field_change(name, own[name], table.newest, definition.codec)
+                or ("" if has_run(stored, code) else f"changed the fields of {name}")
+            )
         ):
             advice += ", and with a Migration that drops or renames the newer fields"
         elif not (change := _constraint_change(name, own[name], table)):

@@ -91,6 +91,14 @@ def has_run(stored: Schema, code: Registry) -> bool:
     return not {code.source_checksum, own.id + own.rules[0]}.isdisjoint(_deployed(stored))
 
 
+def follows_newer_code(stored: Schema, code: Registry) -> bool:
+    """Return True if this release has led before, and the last leader is not in its lineage.
+
+    The history misses that for a hotfix, which stays its last entry when the rolled-back release leads again.
+    """
+    return has_run(stored, code) and stored.last_leader in stored.newer_than(code.release)
+
+
 def deployed_with(stored: Schema, code: Registry) -> list[str]:
     """Return `Schema.deployed` after this code has led."""
     for name, own in code.tables.items():

@@ -18,7 +18,16 @@ from ropewalk.core.codec import Kind, decode_record
 from ropewalk.core.machine import KERNEL_RULES
 from ropewalk.core.mailbox import Opening
 from ropewalk.errors import NotAccepted, Rejected
-from tests.app.state_machine.deploys.test_rollbacks import FLOORED, NOTE, PLACE, model, shop, verdict
+from tests.app.state_machine.deploys.test_rollbacks import (
+    FLOORED,
+    MORE_STATES,
+    NOTE,
+    PLACE,
+    STATE,
+    model,
+    shop,
+    verdict,
+)
 from tests.app.state_machine.spanning_commands import test_deploys as rolling
 from tests.app.state_machine.spanning_commands.test_deploys import warnings
 
@@ -190,6 +199,43 @@ def test_a_hotfix_keeps_the_values_that_a_rollback_has_hidden(partitions):
             test.restart(shop(("memo", str, "")).app)
         test.restart(new.app)
         assert test.rows(new.orders) == [new.row(0, 5, "gift")]
+
+
+@pytest.mark.parametrize("partitions", [1, 3])
+def test_a_release_that_has_returned_can_be_rolled_back_to_the_hotfix(partitions):
+    old, new, hotfix = shop(), shop(NOTE), fixed(shop())
+    with old.app.test(partitions=partitions) as test:
+        for code in new, old, hotfix, new:
+            test.restart(code.app)
+        new.put.call_sync(new.row(0, note="gift"))
+        for cents in 5, 6:
+            test.restart(hotfix.app)
+            hotfix.put.call_sync(hotfix.row(0, cents))
+        test.restart(new.app)
+        assert test.rows(new.orders) == [new.row(0, 6, "gift")]
+
+
+def test_a_release_with_a_new_member_starts_again_after_a_hotfix():
+    old, new, hotfix = (shop(("state", each, each.NEW)) for each in (STATE, MORE_STATES, STATE))
+    with old.app.test() as test:
+        old.put.call_sync(old.row(0))
+        for code in new, old, fixed(hotfix), new:
+            test.restart(code.app)
+        new.put.call_sync(new.row(1, state=MORE_STATES.HELD))
+        assert [each.state.name for each in test.rows(new.orders)] == ["NEW", "HELD"]
+
+
+@pytest.mark.parametrize("floor", [0, 3])
+def test_earlier_versions_stay_readable_when_a_hotfix_hides_a_nested_field(floor):
+    old, new, hotfix = (shop(("place", each, field(default_factory=each))) for each in (PLACE, FLOORED, PLACE))
+    rows = [new.row(0, cents, FLOORED("Oslo", floor)) for cents in (1, 2)]
+    with old.app.test() as test:
+        test.restart(new.app)
+        for each in rows:
+            new.put.call_sync(each)
+        for code in old, fixed(hotfix), new:
+            test.restart(code.app)
+        assert new.versions.call_sync(0) == rows[::-1]
 
 
 @pytest.mark.parametrize("value", ["", "Quay 1"])
