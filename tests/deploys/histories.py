@@ -1,4 +1,4 @@
-"""A seed's deploys, skipped releases, rollbacks, splits, restores and kills during a pass, checked against a model.
+"""A seed's deploys, skips, rollbacks, hotfixes, splits, restores and kills during a pass, checked against a model.
 
 A real node runs in virtual time, with a worker and a client of other releases. The client speaks HTTP in memory.
 Each value must be right, or be refused for a reason that the model knows. At the end, all work must have run.
@@ -7,8 +7,8 @@ Each value must be right, or be refused for a reason that the model knows. At th
 from collections import Counter
 from contextlib import AsyncExitStack, asynccontextmanager
 from copy import deepcopy
-from dataclasses import dataclass, field
-from itertools import count
+from dataclasses import dataclass, field, replace
+from itertools import count, product
 from random import Random
 from types import SimpleNamespace
 
@@ -51,7 +51,12 @@ class Model:
     is_rolled_back: bool = False
     cards: dict = field(default_factory=dict)
     """Each card's uses, and its tags by their identities."""
+    unused: set = field(default_factory=set)
+    """The cards and tags that a hotfix may have removed, since they had their default."""
+    unreadable: set = field(default_factory=set)
+    """The orders with an earlier version whose member a hotfix has removed."""
     newest: Release | None = None
+    running: Release | None = None
 
     def deploy(self, release):
         """Give the cards the tags that they lack. A migration first reads them as the newest release did."""
@@ -62,7 +67,18 @@ class Model:
         self.is_rolled_back = release.number < max(self.deployed, default=0)
         if not self.is_rolled_back:
             self.newest = release
+        self.running = release
         self.deployed.add(release.number)
+
+    def remove_unused(self, hotfix):
+        """Note what a hotfix may remove, as any new release may: the tags and members that no row uses."""
+        kept = {each.identity for each in hotfix.tags}
+        for (id_, card), tag in product(self.cards.items(), self.newest.tags):
+            if tag.identity not in kept and card.get(tag.identity, tag.default) == tag.default:
+                self.unused.add((id_, tag.identity))
+        for id_, values in self.versions.items():
+            if any(each and each["state"] >= hotfix.members for each in values):
+                self.unreadable.add(id_)
 
 
 class DeployHistory:
@@ -70,7 +86,7 @@ class DeployHistory:
         self.seed, self.random, self.partitions = seed, Random(seed), (1, 4)[seed % 2]
         self.cards = Random(f"cards {seed}")
         self.releases = releases(self.random, self.cards, RELEASES)
-        self.kills = Random(f"kills {seed}")
+        self.kills, self.hotfixes = Random(f"kills {seed}"), Random(f"hotfixes {seed}")
         self.engine, self.model, self.backup = MemoryEngine(), Model(), None
         self.tickets, self.sent = count(), {}
         self.trace, self.violations, self.totals = [], [], Counter()
@@ -100,6 +116,8 @@ class DeployHistory:
             number = 0
             for _ in range(STARTS):
                 await self.start(self.releases[number], self.serve)
+                while self.model.is_rolled_back and self.hotfixes.random() < 0.5:
+                    await self.start(replace(self.model.running, hotfix=next(self.tickets) + 1), self.serve)
                 if self.backup and self.random.random() < 0.2:
                     (self.engine, self.model), self.backup = self.backup, None
                     self.note("restores")
@@ -120,11 +138,11 @@ class DeployHistory:
         newest = self.releases[max(self.model.deployed, default=0)]
         is_behind = len(release.migrations) < len(newest.migrations)
         is_unknown = release.number < newest.number and release.number not in self.model.deployed
-        if is_unknown and not is_behind and self.model.is_rolled_back:
-            # It would count as a hotfix, and so as the newest release. The model orders releases only by number.
-            self.note("untried hotfixes", release.number)
-            return
-        if self.model.deployed and not (is_behind or is_unknown) and self.kills.random() < 0.6:
+        is_hotfix = self.model.is_rolled_back and bool(is_unknown or release.hotfix)
+        # A hotfix may lack the later fields, but no later table, function or member that is in use.
+        lacks_more = any(getattr(release, each) != getattr(newest, each) for each in ("tables", "work", "members"))
+        may_be_refused = is_behind or is_unknown or (is_hotfix and lacks_more)
+        if self.model.deployed and not may_be_refused and self.kills.random() < 0.6:
             await self.kill_during_pass(release)
         self.server, self.works = Program(release, self.report), work == self.finish or self.random.random() < 0.5
         async with AsyncExitStack() as stack:
@@ -133,13 +151,16 @@ class DeployHistory:
                 self.node = await stack.enter_async_context(self.server.app.open(self.engine, **options))
             except Rejected as refusal:
                 self.note("refused starts", f"{release.number}: {refusal}")
-                self.require(is_behind or is_unknown, f"Release {release.number} must start: {refusal}")
+                self.require(may_be_refused, f"Release {release.number} must start: {refusal}")
                 return
             step = release.number - newest.number
-            self.note("rollbacks" if step < 0 else "skips" if step > 1 else "deploys", release.number)
+            kind = "rollbacks" if step < 0 else "skips" if step > 1 else "deploys"
+            self.note("hotfixes" if is_hotfix else kind, release.number)
             is_lacking = is_unknown and (release.fields, release.members) != (newest.fields, newest.members)
-            self.require(not (is_behind or is_lacking), f"Release {release.number} must not start.")
+            self.require(not is_behind and (is_hotfix or not is_lacking), f"Release {release.number} must not start.")
             self.model.deploy(release)
+            if is_hotfix:
+                self.model.remove_unused(release)
             await self.use_cards()
             await work()
 
@@ -151,6 +172,12 @@ class DeployHistory:
             self.model.cards.setdefault(id_, {"uses": 0} | {each.identity: each.default for each in tags})[
                 "uses"
             ] += 1
+        actual = await self.server.card_versions.call(["uses", *(each.name for each in tags)])
+        for id_, (at, tag) in product(actual, enumerate(tags, 1)):
+            if (id_, tag.identity) in self.model.unused:
+                self.model.unused.remove((id_, tag.identity))
+                if actual[id_][0][at] == tag.default:
+                    self.model.cards[id_][tag.identity] = tag.default
         expected = {
             id_: [
                 [uses, *(card[each.identity] for each in tags)]
@@ -158,7 +185,6 @@ class DeployHistory:
             ]
             for id_, card in self.model.cards.items()
         }
-        actual = await self.server.card_versions.call(["uses", *(each.name for each in tags)])
         self.totals["changed defaults"] += sum(
             card[each.identity] != each.default for card in self.model.cards.values() for each in tags
         )
@@ -221,7 +247,8 @@ class DeployHistory:
         for name, values in self.model.tables.items():
             self.compare_all(name, await getattr(self.server, f"all_{name}").call(), values)
         for id_, values in self.model.versions.items():
-            self.compare_all("a history", (await self.server.versions.call(id_))[::-1], values[1:])
+            if id_ not in self.model.unreadable:
+                self.compare_all("a history", (await self.server.versions.call(id_))[::-1], values[1:])
         for replica in self.node.replicas:
             replica.partition.machine.check()
 

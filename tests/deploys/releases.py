@@ -47,6 +47,8 @@ class Release:
     indexed: int = 0
     migrations: tuple = ()
     tags: tuple = ()
+    hotfix: int = 0
+    """Tells a release from others with its number, from which it differs in the source of one function."""
 
     def with_other_tags(self, random, *, may_migrate):
         """Add a tag, give each one another default, and rename one: each by chance."""
@@ -163,7 +165,7 @@ def card_versions(names: list[str]) -> dict[int, list[list[int]]]:
 
 @app.query
 def release() -> int:
-    return {self.number}
+    return {self.number + 100 * self.hotfix}
 
 @app.command
 def save(order: Order) -> None:
@@ -267,7 +269,7 @@ class Program:
 
     def __init__(self, release, report):
         self.release, self.module, source = release, ModuleType("generated_shop"), release.source
-        file = f"generated_shop_{release.number}.py"
+        file = f"generated_shop_{release.number}_{release.hotfix}.py"
         linecache.cache[file] = len(source), None, source.splitlines(keepends=True), file
         sys.modules["generated_shop"], self.module.report = self.module, lambda *given: report(self, *given)
         exec(compile(source, file, "exec"), vars(self.module))

@@ -2,6 +2,8 @@
 
 import pytest
 
+from ropewalk.app.database.store.schema import Schema
+from ropewalk.coordination.jobs.releases import Releases
 from tests.deploys.histories import DeployHistory
 
 
@@ -25,3 +27,10 @@ def test_each_value_is_right_or_is_refused(seed):
 def test_a_planted_bug_is_found(target, bug, violation, monkeypatch):
     monkeypatch.setattr(f"ropewalk.app.{target}", bug)
     assert any(violation in each for each in DeployHistory(26).run())
+
+
+def test_a_hotfix_that_counts_as_the_newest_release_is_found(monkeypatch):
+    assert DeployHistory(82).run() == []
+    monkeypatch.setattr(Schema, "last_leader", property(lambda schema: b"".join(schema.releases[-1:])))
+    monkeypatch.setattr(Releases, "descend", lambda *_: None)
+    assert any(" ran " in each for each in DeployHistory(82).run())
