@@ -17,5 +17,5 @@ def ambiguity_of(id_: str, rival: str) -> str:
     first, second = sorted((id_, rival))
     return (
         f"A command has passed a text that is the id of one of the runs {first!r} and {second!r}, and the key of the "
-        "other. Neither was changed. Pass keys that begin with a fixed word, or declare the command's `owner`."
+        "other. Neither was changed. Begin the keys of this function with a fixed word."
     )

@@ -21,6 +21,7 @@ import msgspec
 from ropewalk.coordination.jobs.limits import CANCELLATION_KEPT_S
 from ropewalk.coordination.jobs.messages import Issued
 from ropewalk.coordination.jobs.rivals import ambiguity_of
+from ropewalk.coordination.jobs.shard_marks import shard_of
 from ropewalk.coordination.workflows.key_history import has_had_run
 from ropewalk.coordination.workflows.limits import ANSWER_KEPT_S, EARLY_MAX, WAITING_ANSWERS_BYTES_MAX
 from ropewalk.coordination.workflows.messages import Answer, ExpireUnclaimed, Operate
@@ -60,6 +61,9 @@ def only_addressee(state: Mapping[str, Value], answer: Answer, keyed_id: str) ->
     if is_own:
         check_rivals(state, answer.id, [keyed_id])
         check_rivals(state, keyed_id, [answer.id])
+    elif not shard_of(answer.id):
+        # Only the random id of a shard's run proves that its sender means that run.
+        return addressee(state, keyed_id, keyed_id)
     return addressee(state, answer.id, keyed_id)
 
 

@@ -1,7 +1,7 @@
 """A text for `cancel`, `forget` or `answer` names one run, even if a tenant's key has the form of another's id."""
 
 import asyncio
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from types import SimpleNamespace
 from uuid import UUID
 
@@ -79,6 +79,51 @@ def test_an_owners_key_names_no_other_run(name, action, has_own_run, victims_key
         c.act.call_sync(name, action, name, key)
         test.advance(2 * HOUR)
         assert (c.untouched, dead_letters(test)) == (["north"], int(action == "answer" and not has_own_run))
+
+
+@pytest.mark.parametrize("name", ["settle", "extract"])
+def test_so_it_does_in_a_cancellation_of_any_functions_work(name):
+    c = claims(has_owner=True)
+    with c.app.test() as test:
+        key = c.begin.call_sync(name, "north", "north:1")
+        c.begin.call_sync("audit", name, key)
+        c.act.call_sync("app", "cancel", name, key)
+        test.advance(2 * HOUR)
+    assert c.untouched == ["north"]
+
+
+def test_a_tenant_with_a_functions_name_can_pass_the_ids_of_its_own_runs():
+    c = claims(has_owner=True)
+
+    @c.app.job
+    def export() -> None:
+        c.untouched.append("export")
+
+    @c.app.command(owner={"tenant": "tenant"})
+    def begin_and_cancel(tenant: str) -> None:
+        export.cancel(export.using(after=HOUR).enqueue())
+
+    with c.app.test() as test:
+        begin_and_cancel.call_sync("export")
+        c.act.call_sync("extract", "cancel", "extract", c.begin.call_sync("extract", "extract", "extract:1"))
+        c.act.call_sync("app", "cancel", "extract", c.begin.call_sync("extract", "extract", None))
+        test.advance(2 * HOUR)
+    assert c.untouched == []
+
+
+def test_an_answer_reaches_no_scheduled_run_of_another_workflow():
+    c, answers = claims(has_owner=False), []
+
+    @c.app.schedule("0 1 1 1 *")
+    @c.app.workflow(on_failure="stuck")
+    async def payroll(flow: Flow) -> None:
+        answers.append(await flow.wait("decision", timeout_s=HOUR))
+
+    with c.app.test(now=datetime(2027, 1, 1, 0, 59, tzinfo=UTC)) as test:
+        test.advance(minutes=2)
+        c.act.call_sync("settle", "answer", "north", "payroll@2027-01-01T01:00:00Z")
+        test.advance(2 * HOUR)
+    assert answers == [None]
 
 
 def test_a_callers_limit_counts_as_the_commands_owner():

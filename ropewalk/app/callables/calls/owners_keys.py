@@ -18,7 +18,9 @@ from typing import Final, Protocol
 import msgspec
 
 from ropewalk.app.database.transactions.transaction import Transaction
+from ropewalk.coordination.jobs.shard_marks import unmarked
 
+_GENERATED: Final = re.compile(r"\w+:[0-9a-f]{32}")
 _NAME_END: Final = re.compile(r"\W")
 
 
@@ -29,8 +31,18 @@ class _Command(Protocol):
 
 def is_owners_key(text: str, transaction: Transaction, commands: Mapping[str, _Command]) -> bool:
     """Return True if the name at the beginning of a text is the running command's owner, and so no function's."""
-    name = _NAME_END.split(text, maxsplit=1)[0]
-    return any(each.startswith(name) and text.startswith(each) for each in _owners(transaction, commands))
+    name, key = _NAME_END.split(text, maxsplit=1)[0], text.partition(":")[2]
+    for owner in _owners(transaction, commands):
+        # If the key in that id begins with the owner too, both readings name its own work.
+        is_own_id = key.startswith(owner) and _NAME_END.match(key, len(owner))
+        if owner.startswith(name) and text.startswith(owner) and not is_own_id:
+            return True
+    return False
+
+
+def is_generated(text: str) -> bool:
+    """Return True if a text has the form of the id of a run without a key, or with the checksum of one."""
+    return _GENERATED.fullmatch(unmarked(text)) is not None
 
 
 def _owners(transaction: Transaction, commands: Mapping[str, _Command]) -> Iterator[str]:
