@@ -28,7 +28,7 @@ from ropewalk.app.database.evolution.stamps import AppCode, Declared, Stamp, dec
 from ropewalk.app.database.evolution.untyped_replies import ReplyPrefixes, check_prefix
 from ropewalk.app.database.rows.arguments.codecs import INVALID, Codec
 from ropewalk.app.database.rows.arguments.layouts import layout_of, rewritten
-from ropewalk.app.database.rows.arguments.unset_fields import without_unset
+from ropewalk.app.database.rows.arguments.unset_fields import has_unset, mark_unset, without_unset
 from ropewalk.app.database.rows.codec import MARK, TAG_BYTES, RowCodec
 from ropewalk.app.database.rows.models.forms import NATIVE, TAG, VALUE, differences, has_named_zone, same
 from ropewalk.app.database.rows.models.origins import all_rows
@@ -140,9 +140,18 @@ class ResultCodec:
 
     def without_unset(self, json: bytes, result: object) -> bytes:
         """Return a result's JSON for a step, whose workflow gets the unset fields of its models as unset."""
-        given = without_unset(json, result) if self.codec.has_models else json
-        # Another class may have other defaults.
-        return given if given is json or self.codec.fits_exactly(result) else json
+        if not (self.codec.has_models and has_unset(result)):
+            return json
+        with suppress(*INVALID):
+            # The workflow gets this value, whose classes may have other defaults than the result's, or be dicts.
+            value = self.decode(json)
+            mark_unset(value, decode_exactly(json), decode_exactly(without_unset(json, result)))
+            if same(self.decode(given := without_unset(json, value)), value):
+                return given
+            # The fields that are gone have told two classes of a union apart.
+            if same(self.decode(given := self.codec.exact.dump(value)), value):
+                return given
+        return json
 
     def with_zones(self, json: bytes, result: object) -> bytes:
         """Return a result's JSON for a step: as a row, if it has time zones. It gains nothing but their names."""

@@ -1,16 +1,20 @@
 """The unset fields of a model stay unset in a signal, and in the result of any kind of step."""
 
+from collections import deque
 from dataclasses import dataclass
+from ipaddress import IPv4Address
 from random import Random
-from typing import Annotated
+from typing import Annotated, Any
+from uuid import UUID
 
 import pytest
-from pydantic import BaseModel, Field, create_model, field_serializer, field_validator
+from pydantic import BaseModel, Field, TypeAdapter, create_model, field_serializer, field_validator
 
-from ropewalk import App, Flow
+from ropewalk import App, Flow, Refuse
 from ropewalk.app import Encoded, Migration
 from ropewalk.app.callables.calls.functions import Options
 from ropewalk.app.callables.jobs import step_result
+from ropewalk.app.database.evolution.stamps import decoded
 from ropewalk.storage.local.shared_memory import SharedMemory
 from tests.access.secured import secured
 from tests.app.test_secret_copies import OLD, SECRET, has_plain
@@ -46,6 +50,24 @@ class PricePatch(BaseModel):
     @classmethod
     def _from_text(cls, cents):
         return int(str(cents).removesuffix(" cents"))
+
+
+class Hosts(BaseModel):
+    by_address: dict[IPv4Address, Address]
+    queue: deque[Address]
+
+
+class Paid(BaseModel):
+    order: int
+
+
+class Declined(BaseModel):
+    order: int
+    reason: str = ""
+
+
+class Untyped(BaseModel):
+    data: Any
 
 
 @dataclass
@@ -136,20 +158,65 @@ def test_an_unset_field_of_a_signal_stays_so_under_a_new_name():
     assert given(got) == given([new(name="Ada")])
 
 
-@pytest.mark.parametrize("waits_for", [None, dict])
-def test_a_signal_with_too_many_different_patches_needs_a_type(waits_for):
+@dataclass
+class Place:
+    street: str | None = None
+    city: str | None = "Bergen"
+
+
+def random_addresses(count):
     draw = Random(1)
-    patches = [Address(**dict.fromkeys(draw.sample(["street", "city"], draw.randrange(3)))) for _ in range(2_000)]
-    app, review, decide, got = contacts(patches, list[Address], waits_for=waits_for)
+    return [Address(**dict.fromkeys(draw.sample(["street", "city"], draw.randrange(3)))) for _ in range(count)]
+
+
+@pytest.mark.parametrize(
+    ("value", "hint"),
+    [
+        (random_addresses(2_000), list[Address]),
+        ({UUID(int=7**each): Address() for each in range(40)}, dict[UUID, Address]),
+        (Hosts(by_address={IPv4Address("127.0.0.1"): Address()}, queue=deque([Address()])), Hosts),
+    ],
+    ids=["many", "keys", "other collections"],
+)
+def test_a_signal_keeps_the_unset_fields_in_any_collection(value, hint):
+    app, review, decide, got = contacts(value, hint)
     with app.test() as test:
         review.using(key="k").start_sync()
-        if waits_for is dict:
-            with pytest.raises(Exception, match="Wait with a `type=`"):
-                decide.call_sync()
-        else:
-            decide.call_sync()
-            test.advance(minutes=2)
-            assert given(got) == given([patches])
+        decide.call_sync()
+        test.advance(minutes=2)
+    assert got == [value]
+    assert TypeAdapter(hint).dump_python(got[0], exclude_unset=True) == TypeAdapter(hint).dump_python(
+        value, exclude_unset=True
+    )
+
+
+def test_a_wait_for_another_class_gets_the_senders_defaults():
+    app, review, decide, got = contacts([Address()] * 2_000, list[Place])
+    with app.test() as test:
+        review.using(key="k").start_sync()
+        decide.call_sync()
+        test.advance(minutes=2)
+    assert got == [[Place(city="Oslo")] * 2_000]
+
+
+def test_a_signal_with_too_many_different_unset_fields_is_refused():
+    app, review, *_ = contacts(None, Address)
+    with app.test(), pytest.raises(Refuse, match="too many different unset fields"):
+        review.using(key="k").start_sync().answer_sync("patch", random_addresses(12_000))
+
+
+def test_a_signals_stamp_has_neither_the_keys_nor_the_defaults_of_a_secret():
+    class Chart(BaseModel):
+        homes: Annotated[dict[str, Address], Encoded(OLD.encrypt, OLD.decrypt)]
+        pin: Annotated[str, Encoded(OLD.encrypt, OLD.decrypt)] = "gout"
+
+    app, review, decide, got = contacts(chart := Chart(homes={SECRET: Address()}), Chart)
+    with app.test() as test:
+        review.using(key="k").start_sync()
+        shown = str(decoded(review.answer_call("review:k", "patch", chart).stamp).defaults)
+        decide.call_sync()
+        test.advance(minutes=2)
+    assert (given(got), SECRET in shown, "gout" in shown) == (given([chart]), False, False)
 
 
 def stepping(kind, patch, hint):
@@ -185,6 +252,24 @@ def test_a_steps_result_has_the_fields_that_its_function_has_set(kind, patch):
         test.restart()
         test.advance(minutes=2)
         assert (given(got), has_plain(test)) == (given([patch]), False)
+
+
+@pytest.mark.parametrize("kind", ["job", "command", "workflow"])
+@pytest.mark.parametrize(
+    ("result", "hint", "expected"),
+    [
+        (Declined(order=1), Paid | Declined, Declined(order=1)),
+        (Address(), Address | dict[str, int], Address()),
+        (Untyped(data=Address()), Untyped, Untyped(data={"street": None, "city": "Oslo"})),
+    ],
+    ids=["union", "dict", "any"],
+)
+def test_a_result_keeps_its_class_and_the_defaults_inside_any(kind, result, hint, expected):
+    app, _, review, got = stepping(kind, result, hint)
+    with app.test() as test:
+        review.start_sync()
+        test.advance(minutes=2)
+    assert (got, got[0].model_fields_set) == ([expected], expected.model_fields_set)
 
 
 @pytest.mark.parametrize("kind", ["job", "command"])

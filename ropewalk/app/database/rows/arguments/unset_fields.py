@@ -1,25 +1,23 @@
 """Keeps the unset fields of Pydantic models unset on their way through JSON, so that `exclude_unset=True` works.
 
-An argument and a step's result leave such fields out. A signal keeps them, since its reader may want a dict or
-another class, and has their *paths* in its stamp:
+Arguments, signals and the results of steps leave such fields out, as an HTTP caller would.
 
-    {"phone": true, "lines": {"0": {"note": true}}}
-
-Promise:    that form is stored.
 Checked by: tests/app/callables/workflows/test_unset_fields.py, tests/app/callables/test_arguments.py
 """
 
+from collections import deque
 from collections.abc import Mapping
-from typing import Any, Literal, get_args, get_origin
+from typing import Any, Final, Literal, get_args, get_origin
 
 import msgspec
 
-from ropewalk.app.database.rows.arguments.codecs import CONSTANT_FACTORIES, to_json
+from ropewalk.app.database.rows.arguments.codecs import CONSTANT_FACTORIES
 from ropewalk.app.database.rows.models.forms import contents, same
+from ropewalk.app.database.rows.models.origins import all_rows
 from ropewalk.app.database.store.keys import field_names
 from ropewalk.core.json_layouts import decode_exactly
 
-type Paths = dict[str, Any]
+_SEQUENCES: Final = (list, tuple, deque)
 
 
 def without_unset(json: bytes, value: Any, *, also_derived: bool = False) -> bytes:
@@ -44,7 +42,7 @@ def without_unset(json: bytes, value: Any, *, also_derived: bool = False) -> byt
         elif type(data) is dict:
             pairs = zip(data.values(), value.values(), strict=False) if isinstance(value, Mapping) else ()
         else:
-            pairs = zip(data, value, strict=False) if type(data) is list and isinstance(value, list | tuple) else ()
+            pairs = zip(data, value, strict=False) if type(data) is list and isinstance(value, _SEQUENCES) else ()
         for inner_data, inner in pairs:
             if type(inner_data) in (dict, list):
                 visit(inner_data, inner)
@@ -54,47 +52,35 @@ def without_unset(json: bytes, value: Any, *, also_derived: bool = False) -> byt
     return msgspec.json.encode(data) if removed else json
 
 
-def missing_paths(whole: Any, part: Any) -> Paths:
-    """Return the paths of the members that JSON data has, and a copy of it lacks."""
-    paths: Paths = {}
-    kept = _members(part)
-    for name, each in _members(whole).items():
-        if found := name not in kept or missing_paths(each, kept[name]):
-            paths[name] = found
-    return paths
+def has_unset(value: Any) -> bool:
+    """Return True if a model in a value has an unset field."""
+    models = (each for each in all_rows(value) if hasattr(each, "model_fields_set"))
+    return any(not each.model_fields_set.issuperset(type(each).model_fields) for each in models)
 
 
-def without_paths(data: Any, paths: Any) -> Any:
-    """Return JSON data without the members at some paths."""
-    if type(paths) is not dict:
-        return data
-    if type(data) is list:
-        return [without_paths(each, paths.get(str(at))) for at, each in enumerate(data)]
-    if type(data) is dict:
-        return {
-            name: without_paths(each, paths.get(name)) for name, each in data.items() if paths.get(name) is not True
-        }
-    return data
-
-
-def mark_unset(value: Any, paths: Any) -> None:
-    """Let the fields at some paths count as unset, in the models of a value that was just read from JSON."""
-    if type(paths) is not dict:
-        return
+def mark_unset(value: Any, whole: Any, given: Any) -> None:
+    """Let the fields that the `given` JSON data lacks count as unset, in a value that was read from the `whole`."""
     if getattr(value, "__pydantic_root_model__", False):
-        mark_unset(value.root, paths)
+        mark_unset(value.root, whole, given)
         return
-    if (names := field_names(type(value))) is not None:
-        keys = getattr(value, "__struct_encode_fields__", names)
-        members = {key: getattr(value, name, None) for key, name in zip(keys, names, strict=True)}
+    members: dict[Any, Any] = {}
+    if (
+        type(whole) is type(given) is list
+        and isinstance(value, _SEQUENCES)
+        and len(value) == len(whole) == len(given)
+    ):
+        members = dict(enumerate(value))
+    elif type(whole) is type(given) is dict:
+        if (names := field_names(type(value))) is not None:
+            keys = getattr(value, "__struct_encode_fields__", names)
+            members = {key: getattr(value, name, None) for key, name in zip(keys, names, strict=True)}
+        elif isinstance(value, Mapping) and len(value) == len(whole):
+            members = dict(zip(whole, value.values(), strict=True))
         if hasattr(value, "model_fields_set"):
-            value.model_fields_set.difference_update(name for name, each in paths.items() if each is True)
-    elif isinstance(value, Mapping):
-        members = dict(zip(msgspec.json.decode(to_json(dict.fromkeys(value))), value.values(), strict=False))
-    else:
-        members = _members(value)
-    for name in members.keys() & paths.keys():
-        mark_unset(members[name], paths[name])
+            value.model_fields_set.difference_update(whole.keys() - given.keys())
+        members = {key: each for key, each in members.items() if key in whole and key in given}
+    for key, each in members.items():
+        mark_unset(each, whole[key], given[key])
 
 
 def is_derived(model: Any, name: str) -> bool:
@@ -122,9 +108,3 @@ def _is_default(value: object, field: Any) -> bool:
             _is_default(getattr(value, name), each) for name, each in field.default_factory.model_fields.items()
         )
     return factory in CONSTANT_FACTORIES and value == factory()
-
-
-def _members(data: Any) -> dict[str, Any]:
-    if isinstance(data, list | tuple):
-        return {str(at): each for at, each in enumerate(data)}
-    return data if type(data) is dict else {}
