@@ -55,7 +55,7 @@ async def trial(flow: Flow) -> None:
 
 @app.command
 def approve(run: str) -> None:
-    approval.answer(run, "approve", "yes")
+    (race if run.startswith("race") else approval).answer(run, "approve", "yes")
 
 
 @desk.command

@@ -83,7 +83,7 @@ def test_claims_are_serializable_under_faults():
 
 
 def test_a_claim_lasts_as_long_as_request_ids_are_kept(monkeypatch):
-    monkeypatch.setattr("ropewalk.app.testing.Retention", lambda: keep_request_ids(3 * 86_400))
+    monkeypatch.setattr("ropewalk.app.testing._RETENTION", keep_request_ids(3 * 86_400).as_note())
     app, place, _ = shop()
     with app.test(partitions=4) as test:
         place.using(key="cart").call_sync("a")
