@@ -12,6 +12,7 @@ from ropewalk.app.callables.calls.event_handlers import is_deployed_by
 from ropewalk.app.callables.calls.functions import Options
 from ropewalk.app.database.store.schema import Schema, decode_schema
 from ropewalk.app.node.background.job_service import kinds_of
+from ropewalk.app.node.preflight.replays import replay_findings
 from ropewalk.app.state_machine.deploys.migrations import reconciled
 from ropewalk.coordination.jobs.worker import running_jobs
 from ropewalk.core.lsm.ordered_store import OrderedStore
@@ -21,6 +22,8 @@ from ropewalk.runtime.backups.restore import restore
 from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.app.database.evolution.test_matrix import data, release
+from tests.app.state_machine.deploys.test_rollbacks import approving
+from tests.app.state_machine.deploys.test_table_edits import fixed
 from tests.runtime.partition.test_leader import seconds_pass
 from tests.support.splitting import split
 
@@ -111,6 +114,21 @@ def test_a_hotfix_gives_no_stored_result_without_its_field(place):
             assert refusal.value.code == "result_outdated"
         test.restart(fix.app)
         assert fix.function.using(key="k").call_sync() == YEN
+
+
+def test_the_check_of_a_hotfix_names_the_runs_that_would_wait():
+    old, new, hotfix = approving(False), approving(True), fixed(approving(False))
+    with old.app.test() as test:
+        test.restart(new.app)
+        new.fulfil.start_sync()
+        test.advance(seconds=15)
+        test.restart(old.app)
+        [finding] = replay_findings(hotfix.app.code, [test._partitions[-1].machine], test._machines[0].schema)
+        assert "would wait for the release that was rolled back" in finding
+        for code in hotfix, new:
+            test.restart(code.app)
+            test.advance(minutes=1)
+    assert (hotfix.done, new.done) == ([], ["audited", "shipped"])
 
 
 @pytest.mark.parametrize("client", ["new", "fix"])
