@@ -51,6 +51,7 @@ class Model:
     is_rolled_back: bool = False
     cards: dict = field(default_factory=dict)
     """Each card's uses, and its tags by their identities."""
+    hotfixes: set = field(default_factory=set)
     unused: set = field(default_factory=set)
     """The cards and tags that a hotfix may have removed, since they had their default."""
     unreadable: set = field(default_factory=set)
@@ -70,11 +71,12 @@ class Model:
         self.running = release
         self.deployed.add(release.number)
 
-    def remove_unused(self, hotfix):
+    def add_hotfix(self, hotfix):
         """Note what a hotfix may remove, as any new release may: the tags and members that no row uses."""
+        self.hotfixes.add(hotfix)
         kept = {each.identity for each in hotfix.tags}
-        for (id_, card), tag in product(self.cards.items(), self.newest.tags):
-            if tag.identity not in kept and card.get(tag.identity, tag.default) == tag.default:
+        for id_, tag in product(range(CARDS), self.newest.tags):
+            if tag.identity not in kept and self.cards.get(id_, {}).get(tag.identity, tag.default) == tag.default:
                 self.unused.add((id_, tag.identity))
         for id_, values in self.versions.items():
             if any(each and each["state"] >= hotfix.members for each in values):
@@ -159,8 +161,9 @@ class DeployHistory:
             is_lacking = is_unknown and (release.fields, release.members) != (newest.fields, newest.members)
             self.require(not is_behind and (is_hotfix or not is_lacking), f"Release {release.number} must not start.")
             self.model.deploy(release)
-            if is_hotfix:
-                self.model.remove_unused(release)
+            # The schema's history can't tell a hotfix from a later start of the release that it has fixed.
+            if is_hotfix or any(each.number == release.number for each in self.model.hotfixes):
+                self.model.add_hotfix(release)
             await self.use_cards()
             await work()
 
@@ -313,6 +316,9 @@ class DeployHistory:
 
     async def send(self, caller, id_):
         name, ticket = self.random.choice(self.server.release.work), next(self.tickets)
+        if name == "event" and self.server.release in self.model.hotfixes:
+            # A handler with the later fields takes them for dropped, and makes a dead letter.
+            name = "flow"
         value = self.sent[ticket] = self.draw(caller, id_)
         self.model.waiting.add(ticket)
         arguments = name, ticket, caller.order(value), self.random.randrange(6)
