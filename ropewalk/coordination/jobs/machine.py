@@ -97,7 +97,7 @@ class JobMachine(StoreMachine, ReportingMachine):
     It also keeps the own limits of lanes, and gives a poll no job beyond the limits of its `limited` queues.
     Earlier workers get no job with a sealed digest: see `releases.may_misread`.
     Version 12 keeps the parents of `releases`, so that one which was rolled back stays newer than later code.
-    It also fails a cancellation that has `rivals`.
+    It also fails a cancellation that has `rivals`, and has no pause after a first loss that uses no try.
     """
 
     def __init__(self, name: str, store: OrderedStore, partition: int = 0) -> None:

@@ -830,6 +830,9 @@ class Transitions:
             self._schedule(job, self._now_ns + min(lease.attempt, limits.DECLINED_PAUSE_MAX_S) * _S)
         elif outcome is AttemptOutcome.RELEASED:
             self._schedule(job, 0)
+        elif self._is_version_12 and not (uses_try or job.failures) and len(_losses(job)) == 1:
+            # Nothing speaks against this job, and it has already waited for its lease to end.
+            self._schedule(job, 0)
         else:
             settings = self._settings(job.queue)
             job.failures += uses_try

@@ -189,6 +189,16 @@ def test_a_worker_that_lost_its_lease_is_told_to_stop_and_its_result_is_refused(
     assert queue.job("a").result == b"w"
 
 
+@pytest.mark.parametrize(("version", "ids", "ready"), [(12, "ab", 2), (12, "a", 0), (11, "ab", 0)])
+def test_a_first_loss_that_uses_no_try_has_no_pause(version: int, ids: str, ready: int) -> None:
+    queue = Queue(version)
+    queue.add(*ids)
+    queue.take("killed")
+    queue.now_ns += 20 * S
+    queue.add("later", due_ns=queue.now_ns + 100 * S)
+    assert (queue.depth().running, queue.depth().waiting) == (0, ready)
+
+
 def test_heartbeats_keep_a_lease_and_one_that_ends_an_outage_counts() -> None:
     queue = Queue()
     queue.add("a")
@@ -387,9 +397,9 @@ def test_a_record_ends_a_bounded_number_of_leases_and_passes_a_bounded_number_of
     queue.take(limit=1_000), queue.take(limit=1_000)
     queue.now_ns += 20 * S
     queue.do()
-    assert queue.depth().delayed == 1_024
+    assert queue.depth().waiting == 1_024
     queue.wait(0)
-    assert queue.depth().delayed == 1_101
+    assert queue.depth().waiting == 1_101
 
 
 def test_a_message_whose_id_belongs_to_another_job_is_a_dead_letter() -> None:
