@@ -1,6 +1,5 @@
 """A text for `cancel`, `forget` or `answer` names one run, even if a tenant's key has the form of another's id."""
 
-import asyncio
 from datetime import UTC, datetime, timedelta
 from types import SimpleNamespace
 from uuid import UUID
@@ -14,6 +13,7 @@ from ropewalk.coordination.jobs.messages import AddShards, SplitQueue
 from ropewalk.core.callers import Caller
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.app.test_secret_copies import dead_letters
+from tests.effects.machines import pause
 
 HOUR = timedelta(hours=1)
 ACTIONS = [
@@ -190,10 +190,10 @@ def test_a_cancellation_has_its_rivals_in_any_partition_of_the_queue(change):
             await c.begin.call("extract", "extract", text)
             alone = await c.begin.call("extract", "south", "south:1")
             await client.submit(node, change)
-            await asyncio.sleep(10)
+            await pause(10)
             for each in text, alone:
                 await c.act.call("extract", "cancel", "north", each)
-            await asyncio.sleep(3_700)
+            await pause(3_700)
             return sum(len(each.partition.aside) for each in node.companions["claims-jobs"].local_replicas)
 
     assert (run_virtual(main()), sorted(c.untouched)) == (2, ["extract", "north"])

@@ -25,6 +25,7 @@ from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.access.secured import access_folder, secured
 from tests.app.database.evolution.test_interrupted_steps import OF_COMMAND, billing
+from tests.effects.machines import pause
 from tests.runtime.replicas.test_replicas import two_nodes
 from tests.runtime.served import Add, counters, with_operations
 from tests.support.earlier_leaders import earlier_leaders  # noqa: F401
@@ -104,7 +105,7 @@ def test_a_namesake_without_limits_has_its_own_keys(kind, rule, is_upgraded, ear
         if is_upgraded:
             async with c.app.open(engine, clock_ns=virtual_loop().now_ns):
                 await c.function.using(key="other", caller=EARLIER_ADA).call("ada", 5)
-            await asyncio.sleep(3_600)
+            await pause(3_600)
         earlier_leaders.undo()
         results = []
         for caller in staff, ADA, staff, ADA:
