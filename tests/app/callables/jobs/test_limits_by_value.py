@@ -16,6 +16,7 @@ from ropewalk.app.errors import AppUsageError
 from ropewalk.app.node.local_backend import EmbeddedBackend
 from ropewalk.coordination.jobs import client, messages
 from ropewalk.coordination.jobs.state import LANE_ROWS, lane_key
+from ropewalk.runtime.calls.rpc_server import INSPECTIONS
 from ropewalk.runtime.cluster import Placement
 from ropewalk.storage.local.memory import MemoryEngine
 from ropewalk.storage.local.shared_memory import SharedMemory
@@ -219,6 +220,14 @@ def test_overdue_commands_keep_their_order_at_a_start_though_one_sets_a_limit(pa
             return await months.call()
 
     assert run_virtual(main()) == [2]
+
+
+def test_a_node_of_release_0_12_is_told_that_the_queue_takes_limits():
+    async def main():
+        async with claims().app.open("memory:") as node:
+            return await INSPECTIONS["jobs.takes_limits"](node.companions["claims-jobs"].replicas[0], b"\xc0")
+
+    assert run_virtual(main()) == b"\xc3"
 
 
 class Cluster(test_job_shards.Cluster):

@@ -51,11 +51,6 @@ def test_each_limit_that_is_set_during_an_upgrade_holds(tmp_path):
             await cluster.restart(node, "new", signal.SIGKILL if node == 1 else signal.SIGTERM)
             assert await cluster.becomes_healthy(node)
             await hold_tenants(cluster, node)
-            if node == 1:
-                # A node of 0.12.0 that starts asks the leaders of the queue whether they take limits.
-                await cluster.restart(2, "old", signal.SIGKILL)
-                assert await cluster.becomes_healthy(2)
-                await hold_tenants(cluster, 2)
             await cluster.verify(awaits_logs=False)
         await cluster.restart(0, "new", signal.SIGKILL)
         assert await cluster.becomes_healthy(0)
