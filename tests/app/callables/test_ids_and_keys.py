@@ -69,11 +69,11 @@ def partitions(request):
 
 @pytest.mark.parametrize(("name", "action"), ACTIONS)
 @pytest.mark.parametrize("has_own_run", [True, False])
-@pytest.mark.parametrize("victims_key", ["north:1", "north:é"])
+@pytest.mark.parametrize("victims_key", ["north:1", "north:é", "{}-north:1"])
 def test_an_owners_key_names_no_other_run(name, action, has_own_run, victims_key, partitions):
     c = claims(has_owner=True)
     with c.app.test(partitions=partitions) as test:
-        key = c.begin.call_sync(name, "north", victims_key)
+        key = c.begin.call_sync(name, "north", victims_key.format(name))
         if has_own_run:
             c.begin.call_sync(name, name, key)
         c.act.call_sync(name, action, name, key)
@@ -82,10 +82,11 @@ def test_an_owners_key_names_no_other_run(name, action, has_own_run, victims_key
 
 
 @pytest.mark.parametrize("name", ["settle", "extract"])
-def test_so_it_does_in_a_cancellation_of_any_functions_work(name):
+@pytest.mark.parametrize("victims_key", ["north:1", "north:é"])
+def test_so_it_does_in_a_cancellation_of_any_functions_work(name, victims_key):
     c = claims(has_owner=True)
     with c.app.test() as test:
-        key = c.begin.call_sync(name, "north", "north:1")
+        key = c.begin.call_sync(name, "north", victims_key)
         c.begin.call_sync("audit", name, key)
         c.act.call_sync("app", "cancel", name, key)
         test.advance(2 * HOUR)
@@ -102,11 +103,11 @@ def test_a_tenant_with_a_functions_name_can_pass_the_ids_of_its_own_runs():
     @c.app.command(owner={"tenant": "tenant"})
     def begin_and_cancel(tenant: str) -> None:
         export.cancel(export.using(after=HOUR).enqueue())
+        c.app.cancel(export.using(after=HOUR).enqueue())
 
     with c.app.test() as test:
         begin_and_cancel.call_sync("export")
         c.act.call_sync("extract", "cancel", "extract", c.begin.call_sync("extract", "extract", "extract:1"))
-        c.act.call_sync("app", "cancel", "extract", c.begin.call_sync("extract", "extract", None))
         test.advance(2 * HOUR)
     assert c.untouched == []
 

@@ -33,8 +33,8 @@ def is_owners_key(text: str, transaction: Transaction, commands: Mapping[str, _C
     """Return True if the name at the beginning of a text is the running command's owner, and so no function's."""
     name, key = _NAME_END.split(text, maxsplit=1)[0], text.partition(":")[2]
     for owner in _owners(transaction, commands):
-        # If the key in that id begins with the owner too, both readings name its own work.
-        is_own_id = key.startswith(owner) and _NAME_END.match(key, len(owner))
+        # If the key in that id begins with the owner and its separator too, both readings name its own work.
+        is_own_id = key.startswith(text[: len(owner) + 1])
         if owner.startswith(name) and text.startswith(owner) and not is_own_id:
             return True
     return False
