@@ -1,10 +1,11 @@
 """The defaults that a signal has left out as unset. Its stamp has them for a wait that wants a dict or other class.
 
     the value        {"lines": [{"item": "tea"}, {"item": "jam", "count": 2}]}
-    its defaults     ['[{}, {"count": 1}]', "010"]
+    its defaults     ['[["count", 1]]', " 0 "]
 
-Each distinct group of defaults is listed once. Then comes the number of each object's group, as one character, for
-the objects in the order of a walk by sorted names. So the stamp has no key of a dict, which may be a secret.
+Each distinct default is listed once, and is sealed if the value has a secret. Then each object has a word, with a
+character for each of its defaults. The objects are in the order of a walk by sorted names, so the stamp has no key of
+a dict, which may be a secret.
 
 Promise:    this form is stored.
 Checked by: tests/app/callables/workflows/test_unset_fields.py, tests/app/test_stored_fields_of_0_13.py
@@ -27,40 +28,40 @@ _ZERO: Final = ord("0")
 _PACKED_BYTES_MAX: Final = 2_048
 """Half of the room in the HTTP header that carries a stamp."""
 
-_OBJECTS_MAX: Final = 200_000
+_CHARS_MAX: Final = 200_000
+"""Most of the room in a stamp before it is compressed."""
+
 _FILLED_BYTES_MAX: Final = 64 * 2**20
 
 
 def defaults_of(whole: Any, given: Any, secret_classes: Sequence[type]) -> Defaults:
     """Describe the members that only the `whole` JSON data has. Raises ValueError if they don't fit into a stamp."""
-    groups: dict[bytes, int] = {}
-    numbers = ""
+    numbers: dict[bytes, int] = {}
+    words = []
     for full, partial in _objects(whole, given):
-        group = msgspec.json.encode({name: each for name, each in full.items() if name not in partial})
-        numbers += chr(_ZERO + groups.setdefault(group, len(groups)))
-    listed = sealed_json(b"[%b]" % b",".join(groups), secret_classes)
-    if len(numbers) > _OBJECTS_MAX or len(zlib.compress(listed + numbers.encode())) > _PACKED_BYTES_MAX:
-        raise ValueError(
-            "its models have too many different unset fields. Send its `model_dump()`, or several answers"
-        )
-    return listed.decode(), numbers
+        members = [msgspec.json.encode(each) for each in full.items() if each[0] not in partial]
+        words.append("".join([chr(_ZERO + numbers.setdefault(each, len(numbers))) for each in members]))
+    listed, text = sealed_json(b"[%b]" % b",".join(numbers), secret_classes), " ".join(words)
+    if len(text) > _CHARS_MAX or len(zlib.compress(listed + text.encode())) > _PACKED_BYTES_MAX:
+        raise ValueError("its models have too many unset fields. Send its `model_dump()`, or several answers")
+    return listed.decode(), text
 
 
 def with_defaults(json: bytes, defaults: Defaults, encodings: Sequence[Encoded]) -> bytes:
     """Return a signal's JSON with all fields. Raises ValueError if the defaults don't belong to it."""
-    groups = msgspec.json.decode(opened_json(defaults[0].encode(), encodings), type=list[msgspec.Raw])
-    by_number = {chr(_ZERO + at): each for at, each in enumerate(groups)}
+    listed = msgspec.json.decode(opened_json(defaults[0].encode(), encodings), type=list[tuple[str, msgspec.Raw]])
+    by_char, chars = {chr(_ZERO + at): each for at, each in enumerate(listed)}, defaults[1].replace(" ", "")
     if (
-        not by_number.keys() >= {*defaults[1]}
-        or sum(len(by_number[each]) for each in defaults[1]) > _FILLED_BYTES_MAX
+        not by_char.keys() >= {*chars}
+        or sum(len(by_char[each][1]) + len(by_char[each][0]) for each in chars) > _FILLED_BYTES_MAX
     ):
         raise ValueError("Its defaults are invalid")
     data = msgspec.json.decode(json)
-    for (members, _), number in zip([*_objects(data, data)], defaults[1], strict=True):
-        if group := msgspec.json.decode(by_number[number], type=dict[str, Any]):
-            filled = sorted((group | members).items())
+    for (members, _), word in zip([*_objects(data, data)], defaults[1].split(" "), strict=True):
+        if word:
+            filled = dict(map(by_char.__getitem__, word)) | members
             members.clear()
-            members.update(filled)
+            members.update({name: filled[name] for name in sorted(filled)})
     return msgspec.json.encode(data)
 
 

@@ -201,8 +201,20 @@ def test_a_wait_for_another_class_gets_the_senders_defaults():
 
 def test_a_signal_with_too_many_different_unset_fields_is_refused():
     app, review, *_ = contacts(None, Address)
-    with app.test(), pytest.raises(Refuse, match="too many different unset fields"):
+    with app.test(), pytest.raises(Refuse, match="too many unset fields"):
         review.using(key="k").start_sync().answer_sync("patch", random_addresses(12_000))
+
+
+def test_hundreds_of_different_patches_with_a_secret_fit_into_a_signal():
+    names, draw = [f"field_{each}" for each in range(12)], Random(1)
+    model = create_model("WidePatch", __base__=SecretPatch, **dict.fromkeys(names, (int, 0)))
+    patches = [model(diagnosis=SECRET, **dict.fromkeys(draw.sample(names, 6), 1)) for _ in range(300)]
+    app, review, decide, got = contacts(patches, list[model])
+    with app.test() as test:
+        review.using(key="k").start_sync()
+        decide.call_sync()
+        test.advance(minutes=2)
+    assert given(got) == given([patches])
 
 
 def test_a_signals_stamp_has_neither_the_keys_nor_the_defaults_of_a_secret():
