@@ -5,7 +5,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from ropewalk import Refuse
+from ropewalk import App, Refuse
 from ropewalk.app import Migration
 from ropewalk.app.callables.calls.contracts import listed_in
 from ropewalk.app.callables.calls.event_handlers import is_deployed_by
@@ -114,6 +114,17 @@ def test_a_hotfix_gives_no_stored_result_without_its_field(place):
             assert refusal.value.code == "result_outdated"
         test.restart(fix.app)
         assert fix.function.using(key="k").call_sync() == YEN
+
+
+def test_a_release_may_remove_a_field_that_a_fix_shares_with_the_rolled_back_release():
+    old, removal = App("shop"), named("removal", "reply", EUROS)
+    new, fix = (named(name, "reply", YEN) for name in ("new", "fix"))
+    with old.test() as test:
+        for app in new.app, old, fix.app:
+            test.restart(app)
+        fix.function.using(key="k").call_sync()
+        test.restart(removal.app)
+        assert removal.function.using(key="k").call_sync() == EUROS
 
 
 def test_the_check_of_a_hotfix_names_the_runs_that_would_wait():
