@@ -8,6 +8,8 @@ A release's *parent* is the one that ran when it was first deployed. So a rollba
 Code can have removed a field on purpose only if the field's writer is in its `lineage`. All other releases count as
 newer, so `new` and the hotfixes are newer than each other. An app's schema has such a tree too.
 
+A release that only workers run joins the lineage with the nodes' next new release, unless a rollback comes first.
+
 The queue doesn't read a job's stamp, except for the release with which that begins.
 
 Pure:       no I/O, clock or randomness.
@@ -101,6 +103,11 @@ class Releases(msgspec.Struct):
     """Since version 12: the parent of each release in `seen`."""
     undeployed: list[bytes] | msgspec.UnsetType = msgspec.UNSET
     """Since version 12: the releases that were never `current`. Their deploy gives them a new parent."""
+    pending: list[bytes] | msgspec.UnsetType = msgspec.UNSET
+    """Since version 12: the `undeployed` releases that are in no other one's lineage yet, in the order of `seen`.
+
+    It lacks those that version 11 has seen, since they may have been rolled back.
+    """
 
     def add(self, release: bytes) -> None:
         """Take note of a release, unless it is known."""
@@ -110,6 +117,7 @@ class Releases(msgspec.Struct):
             self.seen = [*self.seen, release][-_KEPT:]
         else:
             self.undeployed = [*(self.undeployed or ()), release]
+            self.pending = [*(self.pending or ()), release]
             self._keep(self.parents | {release: self.current}, self.current)
 
     def descend(self, release: bytes, newer: Collection[bytes]) -> None:
@@ -121,19 +129,36 @@ class Releases(msgspec.Struct):
             line = lineage(parents, self.current)
             undeployed = [each for each in self.seen if each not in line]
         if release not in parents or release in undeployed:
-            parent = next((each for each in lineage(parents, self.current) if each not in newer), b"")
-            parents = parents | {release: parent}
+            ancestors = (each for each in lineage(parents, self.current) if each not in (*newer, *undeployed))
+            parents = self._inserted(parents, release, next(ancestors, b""), newer)
         self.undeployed = [each for each in undeployed if each != release]
         self._keep(parents, release)
+
+    def _inserted(
+        self, parents: Mapping[bytes, bytes], release: bytes, parent: bytes, newer: Collection[bytes]
+    ) -> dict[bytes, bytes]:
+        """Return a tree with a release below a parent, and among that one's `pending` children in the order seen."""
+        # It may be in the lineage already, from the time when only workers ran it.
+        tree = {each: parents[release] if above == release else above for each, above in parents.items()}
+        earlier = [each for each in self._pending_before(release, parent) if each not in newer]
+        tree |= zip([*earlier, release], [parent, *earlier], strict=True)
+        self.pending = [each for each in self.pending or () if each not in (*earlier, release)]
+        return tree | {each: release for each in self.pending if tree[each] == parent and each not in newer}
+
+    def _pending_before(self, release: bytes, parent: bytes) -> list[bytes]:
+        """Return a parent's `pending` children that were seen before a release."""
+        before = self.seen[: self.seen.index(release)] if release in self.seen else self.seen
+        return [each for each in self.pending or () if each in before and (self.parents or {})[each] == parent]
 
     def _keep(self, parents: Mapping[bytes, bytes], current: bytes) -> None:
         self.parents = pruned(parents, current, _KEPT)
         self.seen = [*self.parents]
         self.undeployed = [each for each in self.undeployed or () if each in self.parents]
+        self.pending = [each for each in self.pending or () if each in self.parents] or msgspec.UNSET
 
     def as_of_version_11(self) -> Releases:
         """Return these releases as a partition with that version reads them in a message."""
-        return msgspec.structs.replace(self, parents=msgspec.UNSET, undeployed=msgspec.UNSET)
+        return msgspec.structs.replace(self, parents=msgspec.UNSET, undeployed=msgspec.UNSET, pending=msgspec.UNSET)
 
     def define(self, release: bytes, types: Mapping[str, bytes]) -> None:
         """Take note of the nodes' code."""
@@ -151,6 +176,8 @@ class Releases(msgspec.Struct):
         if release != self.current:
             # A hotfix's worker may have polled before the nodes were rolled back, so both lineages count.
             older.intersection_update(lineage(self.parents, release))
+        if release in (self.pending or ()):
+            older.update(self._pending_before(release, self.current))
         return tuple([each for each in self.seen if each not in older and each != release])
 
     def decline(self, queue: str, id_: str, reason: str, release: bytes) -> None:

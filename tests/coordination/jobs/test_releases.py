@@ -53,7 +53,20 @@ def newer_for(queue, release):
         ("| old new hotfix? old", "hotfix", "old new"),
         ("| old new hotfix? old hotfix", "hotfix", "new"),
         ("| old new next old hotfix? next", "hotfix", "new next"),
-        ("| old canary? hotfix", "hotfix", "canary"),
+        ("| old patch? next", "next", ""),
+        ("| old patch? next", "patch", "next"),
+        ("| old patch? second? next", "next", ""),
+        ("| old patch? second?", "second", "old"),
+        ("| old patch? second?", "patch", "old second"),
+        ("| old new? patch? new", "new", "patch"),
+        ("| old new? patch? new next", "next", ""),
+        ("| old new old patch? hotfix", "hotfix", "new"),
+        ("| old new patch? old hotfix", "hotfix", "new patch"),
+        ("| old new patch? old", "hotfix", "old new patch"),
+        ("| old patch? new old hotfix", "hotfix", "patch new"),
+        ("| old new? patch? new old hotfix", "hotfix", "new patch"),
+        ("| old patch? new patch", "patch", ""),
+        ("| old hotfix? new old hotfix", "hotfix", "new"),
         ("old new | new next", "next", ""),
         ("old new old | hotfix", "hotfix", "new"),
         ("old new old hotfix? | old hotfix", "hotfix", "new"),
@@ -70,16 +83,22 @@ def test_the_nodes_report_a_rollback_that_the_queue_has_missed():
     assert newer_for(queue, "hotfix") == "new next"
 
 
+def test_a_missed_rollback_leaves_the_releases_of_workers_behind_too():
+    queue = play(Queue(), "old canary? new patch?")
+    queue.do(define("hotfix", "new"))
+    assert newer_for(queue, "hotfix") == "canary new patch"
+
+
 def test_later_deploys_do_not_push_out_a_release_that_was_left_behind():
     queue = play(Queue(), f"old new old {' '.join(map(str, range(100)))}")
     assert newer_for(queue, "99") == "new"
 
 
-@pytest.mark.parametrize("step", ["{0}", "{0}?", "{0} old", "old {0}", "{0} {1}"])
+@pytest.mark.parametrize("step", ["{0}", "{0}?", "{0} old", "old {0}", "{0} {1}", "{0}? {1}"])
 def test_the_stored_releases_have_a_bound(step):
     queue = play(Queue(), "old " + " ".join(step.format(number, number // 2) for number in range(200)))
     releases = queue.machine._catalog.releases
-    assert {*releases.undeployed} <= {*releases.parents} == {*releases.seen}
+    assert {*(releases.pending or ())} <= {*releases.undeployed} <= {*releases.parents} == {*releases.seen}
     assert len(releases.seen) <= 128
 
 
