@@ -441,6 +441,8 @@ class Define(msgspec.Struct, frozen=True, tag="job_define", omit_defaults=True):
     """For tests: hold no job."""
     newer: tuple[_Release, ...] = ()
     """The releases that the app's schema counts as newer. The queue misses a rollback to code without jobs."""
+    deployed: tuple[_Release, ...] = ()
+    """All releases in the app's schema. Up to version 11, the queue doesn't store which ones the nodes have run."""
 
 
 class Fire(msgspec.Struct, frozen=True, tag="schedule_fire"):

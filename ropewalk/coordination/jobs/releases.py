@@ -104,10 +104,7 @@ class Releases(msgspec.Struct):
     undeployed: list[bytes] | msgspec.UnsetType = msgspec.UNSET
     """Since version 12: the releases that were never `current`. Their deploy gives them a new parent."""
     pending: list[bytes] | msgspec.UnsetType = msgspec.UNSET
-    """Since version 12: the `undeployed` releases that are in no other one's lineage yet, in the order of `seen`.
-
-    It lacks those that version 11 has seen, since they may have been rolled back.
-    """
+    """Since version 12: the `undeployed` releases that are in no other one's lineage yet, in the order of `seen`."""
 
     def add(self, release: bytes) -> None:
         """Take note of a release, unless it is known."""
@@ -120,7 +117,7 @@ class Releases(msgspec.Struct):
             self.pending = [*(self.pending or ()), release]
             self._keep(self.parents | {release: self.current}, self.current)
 
-    def descend(self, release: bytes, newer: Collection[bytes]) -> None:
+    def descend(self, release: bytes, newer: Collection[bytes], deployed: Collection[bytes]) -> None:
         """Give the nodes' next release its parent, unless it has run before. That is none of the `newer` ones."""
         parents, undeployed = self.parents, self.undeployed or []
         if parents is msgspec.UNSET:
@@ -128,6 +125,10 @@ class Releases(msgspec.Struct):
             parents = unbranched(self.seen)
             line = lineage(parents, self.current)
             undeployed = [each for each in self.seen if each not in line]
+            # Only the app's schema tells whether the later releases were rolled back, or ran only on workers.
+            if self.current in deployed and not any(each in deployed and each != release for each in undeployed):
+                parents |= dict.fromkeys(undeployed, self.current)
+                self.parents, self.pending = parents, undeployed
         if release not in parents or release in undeployed:
             ancestors = (each for each in lineage(parents, self.current) if each not in (*newer, *undeployed))
             parents = self._inserted(parents, release, next(ancestors, b""), newer)

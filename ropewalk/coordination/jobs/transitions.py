@@ -981,7 +981,7 @@ class Transitions:
     def _define(self, command: messages.Define) -> Changed:
         defined = {settings.name: settings for settings in command.queues}
         if command.release and self._is_version_12:
-            self._releases().descend(command.release, command.newer)
+            self._releases().descend(command.release, command.newer, command.deployed)
         if command.release and self._is_version_5:
             self._releases().define(command.release, command.types)
         for name in [*self._catalog.queues, *defined]:

@@ -151,6 +151,7 @@ class JobKind(msgspec.Struct, frozen=True):
     release: Callable[[], bytes] = bytes
     types: Callable[[], bytes] = bytes
     newer: Callable[[], tuple[bytes, ...]] = tuple
+    deployed: Callable[[], tuple[bytes, ...]] = tuple
     """For an app's jobs: see `releases.Releases`."""
     meter: FunctionMeter | None = None
     """Counts the attempts of an app's job for the console."""
@@ -166,8 +167,9 @@ def definition_of(
     """Return the command that puts some kinds of jobs, schedules and `others` among the queues into force."""
     types = {each.settings.name: each.types() for each in kinds if each.release()}
     release = max([each.release() for each in kinds], default=b"")
-    newer = next((each.newer() for each in kinds if each.release()), ())
-    return Define([*(each.settings for each in kinds), *others], schedules, release, types, newer=newer)
+    newer, deployed = next(((each.newer(), each.deployed()) for each in kinds if each.release()), ((), ()))
+    queues = [*(each.settings for each in kinds), *others]
+    return Define(queues, schedules, release, types, newer=newer, deployed=deployed)
 
 
 @asynccontextmanager

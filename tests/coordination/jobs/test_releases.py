@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 from msgspec.msgpack import decode, encode
+from msgspec.structs import replace
 
 from ropewalk.coordination.jobs import messages as m
 from ropewalk.coordination.jobs.machine import JobMachine
@@ -81,6 +82,21 @@ def test_the_nodes_report_a_rollback_that_the_queue_has_missed():
     queue = play(Queue(), "old new next")
     queue.do(define("hotfix", "new next"))
     assert newer_for(queue, "hotfix") == "new next"
+
+
+@pytest.mark.parametrize(
+    ("story", "deployed", "newer"),
+    [
+        ("old patch? |", "old next", ""),
+        ("old patch? next? |", "old next", ""),
+        ("old patch? |", "", "patch"),
+        ("old new patch? old |", "old new next", "new patch"),
+    ],
+)
+def test_the_schema_tells_whether_version_11_has_seen_a_release_only_on_workers(story, deployed, newer):
+    queue = play(Queue(11), story)
+    queue.do(replace(define("next"), deployed=tuple(deployed.encode().split())))
+    assert newer_for(queue, "next") == newer
 
 
 def test_a_missed_rollback_leaves_the_releases_of_workers_behind_too():
