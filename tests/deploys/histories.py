@@ -8,7 +8,7 @@ from collections import Counter
 from contextlib import AsyncExitStack, asynccontextmanager
 from copy import deepcopy
 from dataclasses import dataclass, field, replace
-from itertools import count, product
+from itertools import count
 from random import Random
 from types import SimpleNamespace
 
@@ -52,8 +52,6 @@ class Model:
     cards: dict = field(default_factory=dict)
     """Each card's uses, and its tags by their identities."""
     hotfixes: set = field(default_factory=set)
-    unused: set = field(default_factory=set)
-    """The cards and tags that a hotfix may have removed, since they had their default."""
     unreadable: set = field(default_factory=set)
     """The orders with an earlier version whose member a hotfix has removed."""
     newest: Release | None = None
@@ -72,12 +70,8 @@ class Model:
         self.deployed.add(release.number)
 
     def add_hotfix(self, hotfix):
-        """Note what a hotfix may remove, as any new release may: the tags and members that no row uses."""
+        """Note what a hotfix may remove, as any new release may: the members that no row uses."""
         self.hotfixes.add(hotfix)
-        kept = {each.identity for each in hotfix.tags}
-        for id_, tag in product(range(CARDS), self.newest.tags):
-            if tag.identity not in kept and self.cards.get(id_, {}).get(tag.identity, tag.default) == tag.default:
-                self.unused.add((id_, tag.identity))
         for id_, values in self.versions.items():
             if any(each and each["state"] >= hotfix.members for each in values):
                 self.unreadable.add(id_)
@@ -176,11 +170,6 @@ class DeployHistory:
                 "uses"
             ] += 1
         actual = await self.server.card_versions.call(["uses", *(each.name for each in tags)])
-        for id_, (at, tag) in product(actual, enumerate(tags, 1)):
-            if (id_, tag.identity) in self.model.unused:
-                self.model.unused.remove((id_, tag.identity))
-                if actual[id_][0][at] == tag.default:
-                    self.model.cards[id_][tag.identity] = tag.default
         expected = {
             id_: [
                 [uses, *(card[each.identity] for each in tags)]

@@ -4,7 +4,8 @@
     leader      hides the field, as a rollback does, since an old node may write a value after that check
     backfill    removes the defaults from the rows. If it meets no other value, the field is forgotten
 
-A field that a rollback has hidden may stay so with its values, unless the release adds a field to its class.
+A field that a rollback has hidden stays so with all its values, unless the release adds a field to its class. Even
+its defaults stay, since the fix may have another default.
 
 Promise:    a value other than the default is never deleted.
 Checked by: tests/app/state_machine/deploys/test_table_edits.py
@@ -49,6 +50,12 @@ def fields_to_hide(stored: TableSchema, own: TableSchema, migration: RowMigratio
     if not all(_class_of(_stamp_of(each), path) for each in (own, newest) for path in paths):
         return []
     return [] if any(other_changes(without_fields(newest, paths), newest, definition.codec)) else paths
+
+
+def removable(stored: TableSchema, own: TableSchema, paths: Collection[str]) -> list[str]:
+    """Return the fields among `paths` whose defaults a release's backfill removes."""
+    candidates = {*stored.unused, *_possibly_renamed(stored, own, paths)}
+    return [path for path in paths if path in candidates]
 
 
 def defaults_of(table: TableSchema, paths: Collection[str]) -> dict[str, str]:
@@ -114,8 +121,12 @@ def hidden_paths(table: TableSchema) -> list[str]:
 
 def must_be_unused(stored: TableSchema, needed: TableSchema) -> list[str]:
     """Return the fields that a new release may hide only if they have no values, since it may have renamed them."""
-    grown = {path.rpartition(".")[0] for path in needed.fields.keys() - stored.newest.fields.keys()}
-    return [path for path in hidden_paths(needed) if path in stored.fields or path.rpartition(".")[0] in grown]
+    return _possibly_renamed(stored, needed, hidden_paths(needed))
+
+
+def _possibly_renamed(stored: TableSchema, own: TableSchema, paths: Collection[str]) -> list[str]:
+    grown = {path.rpartition(".")[0] for path in own.fields.keys() - stored.newest.fields.keys()}
+    return [path for path in paths if path in stored.fields or path.rpartition(".")[0] in grown]
 
 
 def without_fields(table: TableSchema, paths: Collection[str]) -> TableSchema:

@@ -194,7 +194,7 @@ def test_a_hotfix_keeps_the_values_that_a_rollback_has_hidden(partitions):
         test.restart(hotfix.app)
         hotfix.put.call_sync(hotfix.row(0, 5))
         test.restart(shop(index=["id"]).app)
-        assert ("`note`" in warnings(test), "`adress`" in warnings(test)) == (True, False)
+        assert ("`note`" in warnings(test), "`adress`" in warnings(test)) == (True, True)
         with pytest.raises(Rejected, match="`note` of Order is gone"):
             test.restart(shop(("memo", str, "")).app)
         test.restart(new.app)
@@ -213,6 +213,31 @@ def test_a_release_that_has_returned_can_be_rolled_back_to_the_hotfix(partitions
             hotfix.put.call_sync(hotfix.row(0, cents))
         test.restart(new.app)
         assert test.rows(new.orders) == [new.row(0, 6, "gift")]
+
+
+@pytest.mark.parametrize("values", [["EUR"], ["EUR", "JPY"]])
+@pytest.mark.parametrize("story", ["old hotfix", "old hotfix new hotfix", "old hotfix new old"])
+def test_a_hotfix_keeps_the_defaults_that_a_rollback_has_hidden(values, story):
+    new, fix = (shop(("currency", str, each)) for each in ("EUR", "USD"))
+    code = {"old": shop(), "hotfix": fixed(shop()), "new": new}
+    with code["old"].app.test() as test:
+        test.restart(new.app)
+        for id_, each in enumerate(values):
+            new.put.call_sync(new.row(id_, currency=each))
+        for name in story.split():
+            test.restart(code[name].app)
+        test.restart(fix.app)
+        assert [each.currency for each in test.rows(fix.orders)] == values
+
+
+def test_a_fix_may_rename_an_unused_field_that_a_rollback_has_hidden():
+    old, typo, right = shop(), shop(TYPO), shop(ADDRESS)
+    with old.app.test() as test:
+        test.restart(typo.app)
+        typo.put.call_sync(typo.row(0))
+        for code in old, fixed(shop()), right:
+            test.restart(code.app)
+        assert (test.rows(right.orders), warnings(test)) == ([right.row(0)], "")
 
 
 def test_a_release_with_a_new_member_starts_again_after_a_hotfix():
