@@ -305,9 +305,6 @@ class DeployHistory:
 
     async def send(self, caller, id_):
         name, ticket = self.random.choice(self.server.release.work), next(self.tickets)
-        if name == "event" and self.server.release in self.model.hotfixes:
-            # A handler with the later fields takes them for dropped, and makes a dead letter.
-            name = "flow"
         value = self.sent[ticket] = self.draw(caller, id_)
         self.model.waiting.add(ticket)
         arguments = name, ticket, caller.order(value), self.random.randrange(6)

@@ -9,7 +9,7 @@ Checked by: tests/app/callables/test_declared_events.py
 
 from collections.abc import Mapping
 from functools import cached_property, lru_cache
-from typing import Any, Protocol, overload
+from typing import Any, Final, Protocol, overload
 
 import msgspec
 from msgspec.structs import replace
@@ -35,6 +35,9 @@ from ropewalk.core.codec import encode_value
 from ropewalk.core.event_fields import path_below
 from ropewalk.core.json_layouts import Layout
 from ropewalk.core.machine import Event
+
+_LEFT_BEHIND_MAX: Final = 4
+"""The rolled-back releases that each event names. A handler takes a field of an unnamed one for dropped."""
 
 
 class Publisher(AppCode, Protocol):
@@ -165,5 +168,7 @@ def _stamp(code: Publisher, kind: str, plain: bytes) -> bytes:
                 paths = [path_below(cls.path, each) for each in sorted(changes)] if changes else [cls.path]
                 converted.setdefault(migration.number, []).extend(paths)
     is_rolled_back = any(code.release in each.releases[:-1] for each in code.stored_schemas.values())
+    newer = dict.fromkeys(each.hex() for one in code.stored_schemas.values() for each in one.newer_than(code.release))
     whole = replace(stamp, dicts=members, converted=converted, is_rolled_back=is_rolled_back)
+    whole = replace(whole, left_behind=[*newer][-_LEFT_BEHIND_MAX:])
     return plain if whole == stamp else plain[:RELEASE_BYTES] + encoded(whole)

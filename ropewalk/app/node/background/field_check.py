@@ -3,7 +3,8 @@
 A field with a default may be absent for ever. So the subscriber marks the fields that its source has had. A field
 is *lost* in an event that lacks it, if
 
-- its class or declared dict had the field in an earlier event, and the source has not been rolled back;
+- its class or declared dict had the field in an earlier event, unless the source is rolled back, or a rollback has
+  left behind all the releases that wrote the field;
 - the source's declared schema had the field, and no longer has;
 - that schema has the field, and the event instead has a member of that type which the schema lacks; or
 - no type tells, and `calls.member_check` finds it renamed.
@@ -31,11 +32,12 @@ from ropewalk.app.callables.calls.event_fields import (
     written_classes,
 )
 from ropewalk.app.callables.calls.event_handlers import droppable_fields, event_reader, fields_read_by
-from ropewalk.app.callables.calls.member_check import MarkLog, MemberCheck
+from ropewalk.app.callables.calls.member_check import MARKS_MAX, MarkLog, MemberCheck
 from ropewalk.app.callables.registry import Registry
 from ropewalk.app.database.evolution.chain import Unconvertible
 from ropewalk.app.database.evolution.stamps import Stamp, decoded
 from ropewalk.app.node.background.conversion_check import conversions_of, note_first_migration
+from ropewalk.coordination.jobs.messages import RELEASE_BYTES
 from ropewalk.core.attention import Finding
 from ropewalk.core.event_fields import JsonSchema, ReadField, Reads, SchemaFields, path_below
 from ropewalk.events.positions import MarkKey, Marks
@@ -51,6 +53,16 @@ Its number is the time of the first event that had the field, or `_NOT_YET`. Eac
 don't get a new release at the same moment.
 """
 _NOT_YET: Final = 1
+
+_WRITER: Final = "writer"
+"""The mark of a release that has written a field: as `_WRITTEN`, with the release in place of the partition.
+
+Its number is the time from its first such event to `_END_NS`, since a mark can only rise.
+"""
+_END_NS: Final = 2**63 - 1
+
+_WRITERS_MAX: Final = 5
+"""The writers that are marked for one field. With so many there may be others, so the field counts as established."""
 
 _STAMPS_MAX: Final = 4_096
 _NO_OBJECT: Final = ReadObject("", frozenset(), [])
@@ -193,6 +205,7 @@ class FieldCheck:
         if cls.has(field):
             if self.marks.get(key) <= _NOT_YET:
                 self.marks.set(key, event.time_ns)
+            _note_writer(key, self.marks, event)
             if self._lost_ns.get(place, 0) < event.time_ns:
                 self._lost_ns.pop(place, None)
             if len(self._fields_beside) < _STAMPS_MAX:
@@ -202,9 +215,9 @@ class FieldCheck:
             self.marks.set(key, _NOT_YET)
             return False
         # A rollback returns to a release from before the field, unless it also brings back the field's former name.
-        if types.is_rolled_back and cls.shape.fields.keys() <= read.names | self._fields_beside.get(
-            place, {*cls.shape.fields}
-        ):
+        is_from_before = types.is_rolled_back or _was_left_behind(key, self.marks, types, before_ns=event.time_ns)
+        beside = self._fields_beside.get(place, {*cls.shape.fields})
+        if is_from_before and cls.shape.fields.keys() <= read.names | beside:
             return False
         self._lost_ns[place] = event.time_ns
         return True
@@ -305,6 +318,32 @@ def _was_written(key: MarkKey, marks: MarkLog, *, before_ns: int) -> bool:
     """Return True if an earlier event had a field: in this partition, or in any if this has had none of its class."""
     partitions = [key[-1]] if marks.get(key) else marks.names_after(key[:-1])
     return any(_NOT_YET < marks.get((*key[:-1], each)) < before_ns for each in partitions)
+
+
+def _note_writer(key: MarkKey, marks: MarkLog, event: EventView) -> None:
+    """Mark the release of an event that has the field with a `_WRITTEN` key."""
+    prefix = _WRITER, *key[1:-1]
+    writer = *prefix, (event.stamp or b"")[:RELEASE_BYTES].hex()
+    if marks.get(writer) or _has_room_for_writer(prefix, marks):
+        marks.set(writer, _END_NS - event.time_ns)
+
+
+def _has_room_for_writer(prefix: MarkKey, marks: MarkLog) -> bool:
+    # The other marks prevent misreadings, so they keep half of the room.
+    return len(marks.stored) + len(marks.new) < MARKS_MAX // 2 and len(marks.names_after(prefix)) < _WRITERS_MAX
+
+
+def _was_left_behind(key: MarkKey, marks: MarkLog, types: Stamp, *, before_ns: int) -> bool:
+    """Return True if only releases outside the lineage of an event's writer are known to have written a field."""
+    prefix = _WRITER, *key[1:-1]
+    if not (types.left_behind and _has_room_for_writer(prefix, marks)):
+        return False
+    first_ns = {each: _END_NS - marks.get((*prefix, each)) for each in marks.names_after(prefix)}
+    writers = {each for each, time_ns in first_ns.items() if time_ns < before_ns}
+    # Releases up to 0.12.0 have marked the field without its writer.
+    written_ns = (marks.get((*key[:-1], each)) for each in marks.names_after(key[:-1]))
+    is_complete = not any(_NOT_YET < each < min(first_ns.values(), default=_END_NS) for each in written_ns)
+    return is_complete and writers <= {*types.left_behind}
 
 
 def _former_name(field: ReadField, read: ReadObject, data: Any, schema: SchemaFields) -> str:

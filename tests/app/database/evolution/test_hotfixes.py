@@ -158,6 +158,36 @@ def test_a_client_with_the_rolled_back_types_waits_unless_it_sends_the_default(c
     assert hotfix.seen == [EUROS]
 
 
+def handled_by_fix(story):
+    """Let each release publish. Return what a fix reads in the event of the last one, which is still on its way."""
+    code = {name: named(name, "event", YEN if name in ("first", "new", "again") else EUROS) for name in story}
+    fix = named("fix", "event", YEN)
+    with code[story[0]].app.test() as test:
+        for name in story[:-1]:
+            test.restart(code[name].app)
+            play(test, [code[name]], write(code[name], test))
+        test.restart(code[story[-1]].app)
+        return play(test, [fix], write(code[story[-1]], test))
+
+
+@pytest.mark.parametrize("story", ["old new old hotfix", "old new again old hotfix second"])
+def test_the_event_of_a_hotfix_gets_the_default_of_a_field_that_was_rolled_back(story):
+    assert handled_by_fix(story.split()) == [PAYOUT(5_000)]
+
+
+@pytest.mark.parametrize("story", ["old new old again removal", "first new first removal"])
+def test_an_event_is_refused_after_a_rollback_if_its_own_lineage_has_removed_the_field(story):
+    with pytest.raises(Exception, match="which its source has had"):
+        handled_by_fix(story.split())
+
+
+def test_a_field_whose_first_writer_is_not_marked_counts_as_removed(monkeypatch):
+    """Release 0.12.0 marks no writers."""
+    monkeypatch.setattr("ropewalk.app.node.background.field_check._note_writer", lambda *_: None)
+    with pytest.raises(Exception, match="which its source has had"):
+        handled_by_fix(["old", "new", "old", "hotfix"])
+
+
 def test_the_handlers_that_a_hotfix_has_announced_do_not_bind_it_or_its_successors():
     old, new, hotfix = (named(name, "event", EUROS) for name in ("old", "new", "hotfix"))
     with old.app.test() as test:
