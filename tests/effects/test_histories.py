@@ -52,8 +52,8 @@ def test_runs_that_continue_as_new_send_each_reminder_once():
 
 
 def test_letters_in_shards_are_delivered_once_through_splits_lost_disks_and_a_new_limit():
-    history = history_of(11)
-    assert history.run() == [], "Repeat it with: python -m tests.effects --seed 11"
+    history = history_of(8)
+    assert history.run() == [], "Repeat it with: python -m tests.effects --seed 8"
     assert {"letters in shards", "splits", "releases with a limit", "kills", "lost disks"} <= history.totals.keys()
 
 
