@@ -118,7 +118,7 @@ class Releases(msgspec.Struct):
             self._keep(self.parents | {release: self.current}, self.current)
 
     def descend(self, release: bytes, newer: Collection[bytes], deployed: Collection[bytes]) -> None:
-        """Give the nodes' next release its parent, unless it has run before. That is none of the `newer` ones."""
+        """Give the nodes' next release a parent outside the `newer` ones, unless it has run before."""
         parents, undeployed = self.parents, self.undeployed or []
         if parents is msgspec.UNSET:
             # Up to version 11, only `current` told of a rollback.
